@@ -12,6 +12,7 @@
 #   others      saves, order, latency and crashes, compared with other libraries
 #   order       ordered and unordered events
 #   growth      ten times the work, and large backlogs
+#   operate     the commands, the console, the monitor and an idle relay on a week's table, on each store
 #   ageing      a service with the README's set-up, on new and aged tables
 #   brokers     publishing and receiving
 #   webhooks    webhooks, and the requests to SQS
@@ -26,7 +27,7 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/programs.sh
 
-parts=(sustained light usual databases others order growth ageing brokers webhooks backfill mongodb upgrade)
+parts=(sustained light usual databases others order growth operate ageing brokers webhooks backfill mongodb upgrade)
 programs=${CARGO_TARGET_DIR:-target}/release
 
 # measure PART DATABASE_URL [ARGUMENT]
@@ -70,6 +71,27 @@ usual_on_mariadb() { PERCENT=$((${PERCENT:-100} / 2)) measure compare "$OUTBOX_T
 growth() {
   local part
   for part in scale backlog; do with postgres on_postgres "$part"; done
+}
+
+operate() {
+  local release services=${CARGO_TARGET_DIR:-target}/services
+  release=$(tail -n 1 tests/upgrades/releases/list)
+  # The release waits for round trips, so it needn't be optimised.
+  scripts/release.sh build "$release" outbox
+  with postgres operate_on OUTBOX_TEST_POSTGRES_URL "$services/$release/outbox"
+  echo MariaDB
+  with mysql operate_on OUTBOX_TEST_MYSQL_URL "$services/$release/outbox"
+  echo SQLite
+  measure operate "sqlite://$scratch/operate?mode=rwc"
+  echo MongoDB
+  cargo build --quiet --release --locked --package outbox-cli --features mongodb
+  benches/mongodb/run.sh operate "$programs/outbox" "${ROUNDS:-3}" $((5000 * ${PERCENT:-100}))
+}
+
+# operate_on URL_VARIABLE COMMAND_OF_A_RELEASE
+operate_on() {
+  measure operate "${!1}"
+  measure operate "${!1}" "$2"
 }
 
 brokers() {

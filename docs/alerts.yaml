@@ -82,7 +82,7 @@ groups:
         expr: sum by (namespace, job, subscription, shard) (rate(outbox_consumer_messages_total{result="skipped"}[1h])) > 0 or max by (namespace, job, subscription, shard) (outbox_consumer_messages_total{result="skipped"} unless last_over_time(outbox_consumer_messages_total{result="skipped"}[1h] offset 1h)) > 0
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.job }}{{ with $labels.shard }}/{{ . }}{{ end }}: {{ $labels.subscription }} discards events that it has no handler for"
+          summary: "{{ $labels.job }}{{ with $labels.shard }}/{{ . }}{{ end }}: {{ $labels.subscription }} skips events that it has no handler for"
           runbook_url: https://example.com/outbox/runbook#skipped-events
       - alert: OutboxUnwatched
         expr: time() - max by (namespace, job, tables, shard) (max_over_time(outbox_monitor_timestamp_seconds[1d])) > 120 or absent_over_time(outbox_monitor_timestamp_seconds[1d])

@@ -52,7 +52,7 @@ GRANT INSERT, UPDATE, DELETE ON outbox_attempts TO outbox_operator;
 GRANT INSERT, UPDATE, DELETE ON outbox_control TO outbox_operator;
 GRANT INSERT, UPDATE, DELETE ON outbox_deliveries TO outbox_operator;
 GRANT INSERT, UPDATE, DELETE ON outbox_delivery_attempts TO outbox_operator;
-GRANT DELETE ON outbox_effects TO outbox_operator;
+GRANT INSERT, UPDATE, DELETE ON outbox_effects TO outbox_operator;
 GRANT INSERT, UPDATE ON outbox_keys TO outbox_operator;
 GRANT UPDATE ON outbox_lanes TO outbox_operator;
 

@@ -81,7 +81,7 @@ seeds() {
   scripts/simulate.sh 20900 100
   scripts/simulate.sh 500 0 twice
   export OUTBOX_TEST_SIMULATION_SEEDS=1..10 OUTBOX_TEST_BACKFILL_SEEDS=1..4
-  scripts/test.sh databases simulation:: a_mirror_equals
+  scripts/test.sh databases simulation:: a_mirror_equals random_keys
   scripts/test.sh mongodb simulation::
 }
 

@@ -23,8 +23,9 @@ manifest() { # RELEASE PROGRAM
     lock_file)
       main=lock_file dependencies=("$sql" "outbox-contracts.path = '$source/outbox-contracts'" {chrono,serde_json,uuid}.workspace=true)
       ;;
+    outbox) main=$source/outbox-cli/src/main dependencies=("outbox-cli.path = '$source/outbox-cli'") ;;
     *)
-      echo "there is no program $2; name service, mongodb_service or lock_file" >&2
+      echo "there is no program $2; name service, mongodb_service, lock_file or outbox" >&2
       return 2
       ;;
   esac

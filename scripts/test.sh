@@ -66,7 +66,7 @@ case $area in
   # They share the queues of a namespace, so they run one after the other.
   service-bus) servers=none targets=(--test brokers) only=(--test-threads=1 service_bus::scenarios) ;;
   mongodb) servers=mongodb targets=(--test mongodb --test log) ;;
-  browser) servers='postgres mysql chromium' targets=(--test browser) ;;
+  browser) servers='postgres mysql mongodb chromium' targets=(--test browser) ;;
   recipes) servers='postgres mysql chromium' targets=(--test catalogue) ;;
   macros) servers=none targets=(--test ui) ;;
   upgrade) servers='postgres mysql' targets=(--test upgrade) ;;
@@ -113,7 +113,7 @@ leave_out_what_lacks_a_server() {
         leave_out 'brokers, browser, and all tests that cargo test ignores' "no $server" 'binary(/^(brokers|browser)$/)'
         ;;
       pgbouncer) leave_out 'the tests behind a pooler' "no $server" 'test(/pooler/)' ;;
-      mongodb) leave_out mongodb "no $server" 'binary(mongodb)' ;;
+      mongodb) leave_out mongodb "no $server" 'binary(mongodb) | binary(browser) & test(/on_mongodb/)' ;;
       chromium) leave_out browser "no $server" 'binary(browser) | package(axum-service) & test(outage::) | package(catalogue) & test(/^page::/)' ;;
       *) leave_out brokers "no $server" 'binary(/^brokers$/)' ;;
     esac

@@ -5,6 +5,7 @@
 mod bare;
 mod failover;
 mod members;
+mod operate;
 mod rates;
 mod servers;
 
@@ -41,9 +42,10 @@ async fn main() -> Result {
         ["rates", ..] => rates::run(number(1, 3)?, number(2, 20_000)?).await,
         ["failover", "sharded", ..] => failover::run(number(2, 20_000)?, true).await,
         ["failover", ..] => failover::run(number(1, 20_000)?, false).await,
+        ["operate", command, ..] => operate::run(command, number(2, 3)?, number(3, 500_000)?).await,
         ["memory", url, _] => rates::drain_for_memory(url, number(2, 0)?).await,
         _ => {
-            Err("usage: benches/mongodb/run.sh rates [ROUNDS] [EVENTS] | failover [sharded] [EVENTS]".into())
+            Err("usage: benches/mongodb/run.sh rates [ROUNDS] [EVENTS] | failover [sharded] [EVENTS] | operate COMMAND [ROUNDS] [ROWS]".into())
         }
     }
 }

@@ -4,6 +4,7 @@
 #   benches/mongodb/run.sh rates [ROUNDS] [EVENTS]   compares saves and drains with the driver alone and a sharded cluster, and measures memory
 #   benches/mongodb/run.sh failover [EVENTS]         three members, whose primary steps down and is killed
 #   benches/mongodb/run.sh failover sharded [EVENTS] the same as one of two shards; chunks migrate, and routers are killed
+#   benches/mongodb/run.sh operate COMMAND [ROUNDS] [ROWS]   the part `operate`, with the path of an `outbox` that has the feature `mongodb`
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 . scripts/programs.sh

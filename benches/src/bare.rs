@@ -1,4 +1,4 @@
-//! The usual workload with only the statements that it needs on PostgreSQL. Its rate shows roughly what a relay could reach.
+//! The usual workload with only the statements that it needs. Its rate shows roughly what a relay could reach.
 //!
 //! It sends the store's claim, and for each commit the handler's INSERTs and the mark. It has no start, no time limits, no
 //! protection of the handler's transaction, and no look at deliveries.
@@ -13,7 +13,7 @@ use outbox_core::{
     spi::{ClaimRequest, LeaseToken, Recovery},
 };
 use outbox_seaorm::SeaOrmStore;
-use sea_orm::{ConnectionTrait, DatabaseConnection, TransactionTrait};
+use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, TransactionTrait};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::{sync::Semaphore, task::JoinSet};
 
@@ -26,8 +26,9 @@ pub async fn run(db: &DatabaseConnection, usual: Usual) {
     let (store, command) = (SeaOrmStore::new(db.clone()), Command::Usual(usual));
     store.check().await.expect("the tables");
     let writer = Writer { sink: Arc::new(Sink::new(command)), calls: usual.calls };
-    // As in a `HandlerPool`, two connections stay free.
-    let connections = Arc::new(Semaphore::new(POOL as usize - 2));
+    // As in a `HandlerPool`, two connections stay free. On SQLite, a second writer would only sleep.
+    let writers = if store.claims_at_once() { POOL as usize - 2 } else { 1 };
+    let connections = Arc::new(Semaphore::new(writers));
     let (started, mut tasks, mut claimed) = (ready(), JoinSet::new(), 0);
     while claimed < usual.events {
         let (token, rows) = claim(&store).await;
@@ -47,7 +48,7 @@ pub async fn run(db: &DatabaseConnection, usual: Usual) {
                 }
             });
         }
-        while let Some(ended) = tasks.try_join_next() {
+        while let Some(ended) = if writers == 1 { tasks.join_next().await } else { tasks.try_join_next() } {
             ended.expect("no panic");
         }
     }
@@ -96,10 +97,15 @@ async fn commit(db: &DatabaseConnection, writer: &Writer, token: LeaseToken, row
     let tx = db.begin().await.expect("a transaction");
     writer.insert(&tx, &rows.iter().map(order).collect::<Vec<_>>()).await.expect("the handler's rows");
     let ids = rows.iter().map(|row| row.id.to_string()).collect::<Vec<_>>().join(", ");
+    let bytes = format!("X'{}'", token.0.simple());
+    let (hint, now, token) = match db.get_database_backend() {
+        DbBackend::Postgres => ("", "statement_timestamp()", format!("'{}'", token.0)),
+        DbBackend::MySql => ("FORCE INDEX (PRIMARY)", "UTC_TIMESTAMP(6)", bytes),
+        _ => ("", "strftime('%Y-%m-%dT%H:%M:%f000+00:00', 'now')", bytes),
+    };
     let mark = format!(
-        "UPDATE outbox SET status = 'dispatched', finished_at = statement_timestamp(), claimed_by = NULL, lease_token = NULL,
-                lease_expires_at = NULL WHERE id IN ({ids}) AND lease_token = '{}'",
-        token.0
+        "UPDATE outbox {hint} SET status = 'dispatched', finished_at = {now}, claimed_by = NULL, lease_token = NULL,
+                lease_expires_at = NULL WHERE id IN ({ids}) AND lease_token = {token}"
     );
     assert_eq!(tx.execute_unprepared(&mark).await.expect("a mark").rows_affected(), rows.len() as u64);
     tx.commit().await.expect("a commit");

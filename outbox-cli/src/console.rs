@@ -7,6 +7,16 @@ use std::{
     io::{self, BufRead, ErrorKind, IsTerminal, Write},
 };
 
+/// The width of a progress bar, in characters.
+const BAR_WIDTH: u64 = 20;
+
+/// Formats a progress bar, followed by `text`.
+pub(crate) fn progress_bar(percent: u64, text: &str) -> String {
+    let cells: String =
+        (0..BAR_WIDTH).map(|n| if n < percent * BAR_WIDTH / 100 { '#' } else { '-' }).collect();
+    format!("[{cells}] {percent:>2} %  {text}")
+}
+
 /// The streams that a command reads and writes.
 pub struct Console {
     input: Box<dyn BufRead + Send>,
@@ -48,8 +58,14 @@ impl Console {
     /// Writes a line of output, with terminal control characters escaped. Write errors are deferred to
     /// [`finish`](Self::finish), so that no command stops half-way.
     pub(crate) fn print(&mut self, text: &str) {
+        self.print_part(text);
+        self.print_part("\n");
+    }
+
+    /// Like [`print`](Self::print), but adds no line break.
+    pub(crate) fn print_part(&mut self, text: &str) {
         if self.output_error.is_none() {
-            self.output_error = writeln!(self.output, "{}", visible(text)).err();
+            self.output_error = write!(self.output, "{}", visible(text)).err();
         }
     }
 
@@ -80,7 +96,7 @@ impl Console {
 
     /// Removes the progress bar from a terminal.
     pub(crate) fn end_progress(&mut self) {
-        if self.is_interactive {
+        if self.is_interactive && !self.bar.is_empty() {
             drop(write!(self.errors, "\r{}\r", " ".repeat(self.bar.len())));
         }
     }

@@ -88,6 +88,7 @@ impl From<OperateError> for Failure {
             OperateError::Store(error) => error.into(),
             error @ (OperateError::Text { .. }
             | OperateError::Version { .. }
+            | OperateError::Selection { .. }
             | OperateError::Pattern { .. }) => Self::usage(error.to_string()),
             error => Self::refused(error.to_string()),
         }

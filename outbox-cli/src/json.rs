@@ -96,8 +96,14 @@ pub(crate) fn details(details: &RowDetails, handlers: &[HandlerHistory], deliver
         "row": row(&details.row),
         "attempts": details.attempts.iter().map(attempt).collect::<Vec<_>>(),
         "effects": details.effects.iter().map(|effect| json!({
-            "handler": effect.handler, "state": effect.state.as_str(), "receipt": effect.receipt, "started_at": time(effect.started_at),
+            "handler": effect.handler,
+            "state": effect.state.as_str(),
+            "has_result": effect.has_result(),
+            "receipt": effect.receipt.as_ref().filter(|_| !effect.is_step() || details.row.contents.is_some()),
+            "started_at": time(effect.started_at),
+            "settles_at": optional_time(effect.settles_at()),
         })).collect::<Vec<_>>(),
+        "receivers": details.receivers,
         "replay_chain": details.replay_chain.iter().map(ToString::to_string).collect::<Vec<_>>(),
     })
 }
@@ -120,6 +126,8 @@ pub(crate) fn backfill(run: &BackfillRun) -> Value {
         "name": run.name,
         "state": run.state,
         "run_id": run.id.to_string(),
+        "revision": run.definition.as_ref().map(|definition| definition.revision),
+        "receivers": run.definition.as_ref().map(|definition| &definition.receivers),
         "started_by": run.started_by,
         "started_at": time(run.started_at),
         "updated_at": time(run.updated_at),
@@ -130,6 +138,7 @@ pub(crate) fn backfill(run: &BackfillRun) -> Value {
         "events": run.events,
         "left_out": run.left_out,
         "left_out_rows": run.left_out_rows.iter().map(|row| json!({ "key": row.key, "reason": row.reason })).collect::<Vec<_>>(),
+        "unseen_rows": run.unseen_rows(),
         "waits_because": run.wait.as_ref().map(|wait| &wait.reason),
         "waiting_since": optional_time(run.wait.as_ref().map(|wait| wait.since)),
     })
@@ -140,7 +149,7 @@ pub(crate) fn status(signals: &Signals, keys: &[BlockedKey]) -> Value {
     json!({
         "at": time(signals.at),
         "lag_seconds": signals.lag().as_secs_f64(),
-        "events": signals.events.iter().map(event).collect::<Vec<_>>(),
+        "events": signals.events.iter().map(|own| event(own, signals.has_all_dead())).collect::<Vec<_>>(),
         "blocked": {
             "keys_by_cause": {
                 "dead": blocked.dead,
@@ -189,7 +198,7 @@ pub(crate) fn handlers(signals: &Signals) -> Vec<Value> {
             "dead_letters": handler.dead_letters(),
             "lag_seconds": signals.age(handler.ready_since()).as_secs_f64(),
             "oldest_created_at": optional_time(handler.oldest()),
-            "truncated": !handler.is_complete(),
+            "truncated": !(handler.is_complete() && signals.has_all_dead()),
         })
     };
     signals.handlers.iter().map(handler).collect()
@@ -206,12 +215,14 @@ pub(crate) fn catch_up(report: &CatchUpReport, request: &CatchUp<'_>, dry_run: b
         "until_without_repeats": optional_time(report.repeats.until),
         "oldest_dispatched_at": optional_time(report.oldest),
         "busy_keys": report.busy_keys,
+        "newer_keys": report.newer_keys,
+        "waiting_keys": report.waiting_keys,
         "left_out": report.left_out.count,
-        "left_out_rows": report.left_out.rows.iter().map(|(id, why)| json!({ "id": id.0, "reason": why.as_str() })).collect::<Vec<_>>(),
+        "left_out_rows": report.left_out.rows.iter().map(|(id, why)| json!({ "id": id.to_string(), "reason": why.as_str() })).collect::<Vec<_>>(),
     })
 }
 
-fn event(event: &EventSignals) -> Value {
+fn event(event: &EventSignals, has_all_dead: bool) -> Value {
     let dead = event.dead.iter().map(|(class, n)| (class.as_str().to_owned(), json!(n)));
     json!({
         "event_type": event.event_type,
@@ -224,7 +235,7 @@ fn event(event: &EventSignals) -> Value {
         "scheduled": event.scheduled,
         "claimed": event.claimed,
         "lease_expired": event.expired,
-        "truncated": !event.is_complete,
+        "truncated": !(event.is_complete && has_all_dead),
         "oldest_created_at": optional_time(event.oldest),
         "dead_letters": dead.collect::<Map<_, _>>(),
         "dead_since": optional_time(event.dead_since),
@@ -272,6 +283,12 @@ pub(crate) fn diagnosis(diagnosis: &Diagnosis) -> Value {
             "impact": finding.why,
             "fix": finding.fix,
             "count": finding.subject.count,
+        })).collect::<Vec<_>>(),
+        "suggestions": diagnosis.suggestions.iter().map(|suggestion| json!({
+            "code": suggestion.code,
+            "message": suggestion.what,
+            "impact": suggestion.why,
+            "fix": suggestion.fix,
         })).collect::<Vec<_>>(),
         "checked": diagnosis.checked,
         "skipped": diagnosis.skipped.iter().map(|skipped| json!({

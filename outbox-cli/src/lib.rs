@@ -16,7 +16,7 @@
 //! * Control characters in stored text are escaped, as in `\u202e`. Printed commands with unusual names need bash or
 //!   zsh.
 //! * Searches by message, relay, unfinished state or dead letters are fast with up to 100,000 rows in that state.
-//!   Others scan the table: `list` stops after 200,000 rows and prints how to continue, while `replay` reads on.
+//!   Others scan the table.
 //! * `outbox show` lacks some history: a catch-up replaces the handler's earlier delivery, and `retire` deletes its
 //!   open ones. A failed batch whose events then succeed one by one appears only in logs and metrics, and so does a
 //!   failed first try.
@@ -57,7 +57,7 @@ pub fn main() -> ExitCode {
 ///
 /// # Cancel safety
 ///
-/// If the future is dropped, rows that were already changed stay changed, and the current one is rolled back.
+/// If the future is dropped, rows that were already changed stay changed, and the current batch is rolled back.
 pub async fn run<I>(arguments: I, console: &mut Console) -> Exit
 where
     I: IntoIterator<Item: Into<OsString> + Clone>,

@@ -73,6 +73,11 @@ pub(crate) fn count(n: u64, one: &str) -> String {
     if n == 1 { format!("1 {one}") } else { format!("{n} {one}s") }
 }
 
+/// Formats a count, with a plus sign if counting stopped at a limit.
+pub(crate) fn at_least(n: u64, is_complete: bool) -> String {
+    format!("{n}{}", if is_complete { "" } else { "+" })
+}
+
 /// Formats a timestamp with a `UTC` suffix, to show an operator how an argument was parsed.
 pub(crate) fn instant(at: DateTime<Utc>) -> String {
     at.format("%Y-%m-%d %H:%M:%S UTC").to_string()

@@ -84,11 +84,16 @@ impl FromStr for Moment {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        parse_time(text, Utc::now()).map(Self).ok_or_else(|| format!("it {TIME_HINT}"))
+        parse_time(text, now()).map(Self).ok_or_else(|| format!("it {TIME_HINT}"))
     }
+}
+
+/// Returns the time of this machine.
+pub(crate) fn now() -> DateTime<Utc> {
+    Utc::now()
 }
 
 /// Parses an inclusive upper bound.
 pub(crate) fn until(text: &str) -> Result<Moment, String> {
-    parse_until(text, Utc::now()).map(Moment).ok_or_else(|| format!("it {TIME_HINT}"))
+    parse_until(text, now()).map(Moment).ok_or_else(|| format!("it {TIME_HINT}"))
 }

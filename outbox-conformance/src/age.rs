@@ -4,11 +4,11 @@
 use super::{
     at,
     deliveries::{MAIL, claim_queue, dead, handed_over, of_key, reject_first},
-    mark,
+    mark, repeating,
 };
 use crate::subject::Subject;
 use chrono::DateTime;
-use outbox_core::{OutboxOperator, OutboxStore, RowId, operate::CatchUp, spi::Transition};
+use outbox_core::{OutboxOperator, OutboxStore, RowId, spi::Transition};
 use std::time::Duration;
 
 pub async fn a_replay_and_a_catch_up_start_the_age_of_a_row_anew(subject: &impl Subject) {
@@ -25,7 +25,7 @@ pub async fn a_replay_and_a_catch_up_start_the_age_of_a_row_anew(subject: &impl 
     let replayed_at = store.show(replay, false).await.unwrap().row.created_at;
     assert_eq!(age(replay, 9).await, (at(9).unwrap() - replayed_at).to_std().ok());
 
-    store.catch_up(&CatchUp::new(MAIL, DateTime::UNIX_EPOCH), "ann", None).await.unwrap();
+    store.catch_up(&repeating(MAIL, DateTime::UNIX_EPOCH), "ann", None).await.unwrap();
     let (token, rows) = claim_queue(subject, MAIL, 2).await;
     assert_eq!(age(rows[0].id, 9).await, Some(Duration::ZERO));
     let Transition::Dead(outcome) = dead() else { unreachable!() };

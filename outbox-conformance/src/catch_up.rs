@@ -8,13 +8,13 @@ use super::{
         MAIL, SMS, claim_events, claim_queue, dead, handed_over, handing, of_key, open_queues, orders, purge,
         reject_first,
     },
-    mark, request,
+    mark, repeating, request,
 };
 use crate::{events::OrderPlaced, subject::Subject};
 use chrono::DateTime;
 use outbox_core::{
     EventName, OutboxEvent, OutboxOperator, OutboxStore, RowId,
-    operate::{CatchUp, CatchUpReport, HandlerState, Omission, PurgeTarget},
+    operate::{CatchUpReport, HandlerState, Omission, PurgeTarget},
     spi::{
         Announcement, ClaimRequest, Transition,
         catch_up::{Job, Reached, Step},
@@ -24,7 +24,7 @@ use outbox_core::{
 use std::time::Duration;
 
 async fn everything(subject: &impl Subject, handler: &str) -> CatchUpReport {
-    subject.store().catch_up(&CatchUp::new(handler, DateTime::UNIX_EPOCH), "ann", None).await.unwrap()
+    subject.store().catch_up(&repeating(handler, DateTime::UNIX_EPOCH), "ann", None).await.unwrap()
 }
 
 /// Stores three events with one ordering key, and returns their ids. The handlers `MAIL` and `SMS` have handled all
@@ -123,7 +123,7 @@ pub async fn a_catch_up_keeps_the_order_and_what_was_skipped(subject: &impl Subj
     let Transition::Dead(mut outcome) = dead() else { unreachable!() };
     outcome.progress.insert(MAIL.to_owned(), HandlerState::Done);
     mark(subject, token, &rows, &Transition::Dead(outcome), at(4)).await;
-    let mut request = CatchUp::new(MAIL, DateTime::UNIX_EPOCH);
+    let mut request = repeating(MAIL, DateTime::UNIX_EPOCH);
     let before = store.all_deliveries().await.unwrap();
     request.dry_run = true;
     assert_eq!(store.catch_up(&request, "ann", None).await.unwrap().events, 4);
@@ -136,10 +136,10 @@ pub async fn a_catch_up_keeps_the_order_and_what_was_skipped(subject: &impl Subj
     assert_eq!(orders(&claim_queue(subject, SMS, 5).await.1), [1, 2, 3, 4]);
 }
 
-pub async fn a_catch_up_of_one_event_leaves_only_open_deliveries_out(subject: &impl Subject) {
+pub async fn a_catch_up_of_one_event_moves_the_waiting_deliveries_if_it_selects_all(subject: &impl Subject) {
     handed_over(subject, &[1, 2, 3].map(of_key)).await;
     let store = subject.store();
-    let mut request = CatchUp::new(MAIL, DateTime::UNIX_EPOCH);
+    let mut request = repeating(MAIL, DateTime::UNIX_EPOCH);
     // The deliveries of a catch-up record an operator, as skipped deliveries do.
     store.catch_up(&request, "ann", None).await.unwrap();
     store.replay(reject_first(subject, MAIL, 1).await, "ann", None).await.unwrap();
@@ -149,8 +149,8 @@ pub async fn a_catch_up_of_one_event_leaves_only_open_deliveries_out(subject: &i
     mark(subject, token, &rows[..1], &Transition::TooLate, at(3)).await;
     mark(subject, token, &rows[1..], &Transition::Release, at(3)).await;
     request.event = Some(OrderPlaced::EVENT_TYPE);
-    assert_eq!(store.catch_up(&request, "ann", None).await.unwrap().events, 2);
-    assert_eq!(orders(&claim_queue(subject, MAIL, 4).await.1), [3, 1, 2]);
+    assert_eq!(store.catch_up(&request, "ann", None).await.unwrap().events, 3);
+    assert_eq!(orders(&claim_queue(subject, MAIL, 4).await.1), [1, 2, 3]);
 }
 
 pub async fn a_catch_up_keeps_the_place_of_a_delivery_whose_version_is_declined(subject: &impl Subject) {
@@ -178,7 +178,7 @@ pub async fn a_catch_up_keeps_the_place_of_a_delivery_whose_version_is_declined(
         };
         store.announce(&announcement).await.unwrap();
     }
-    let everything = CatchUp::new(MAIL, DateTime::UNIX_EPOCH);
+    let everything = repeating(MAIL, DateTime::UNIX_EPOCH);
     store.catch_up(&everything, "ann", None).await.unwrap();
     let mut events = [1, 2, 3].map(of_key);
     events[1].event_version = 2;

@@ -1,7 +1,7 @@
 //! Hand-overs, and the rows of the table of deliveries.
 #![allow(missing_docs)] // The names describe the tests.
 
-use super::{BESIDE, LEASE, at, mark, request};
+use super::{BESIDE, LEASE, at, mark, repeating, request};
 use crate::{
     events::{OrderPlaced, placed},
     subject::Subject,
@@ -10,7 +10,7 @@ use outbox_core::{
     Envelope, ErrorClass, EventName, OutboxEvent, OutboxOperator, OutboxStore, RowId, Status,
     observe::ClaimedRow,
     operate::{
-        BlockCause, Effect, EffectState, EventSignals, HandlerSignals, HandlerState, ListFilter, ListRequest,
+        BlockCause, EffectState, EventSignals, HandlerSignals, HandlerState, ListFilter, ListRequest,
         OperateError, Progress, Purge, PurgeReport, PurgeTarget, StateFilter,
     },
     spi::{
@@ -56,7 +56,7 @@ pub(super) fn handing(handlers: &[&str], then: Transition) -> Transition {
 pub(super) async fn open_queues(subject: &impl Subject) {
     for handler in [MAIL, SMS] {
         super::run_program(subject.store(), handler, handler).await;
-        let request = outbox_core::operate::CatchUp::new(handler, at(1_000_000).unwrap());
+        let request = repeating(handler, at(1_000_000).unwrap());
         subject.store().catch_up(&request, "ann", None).await.unwrap();
     }
 }
@@ -120,7 +120,7 @@ pub async fn deliveries_of_a_purged_event_hide_no_new_event_with_its_id(subject:
     store.replay(reject_first(subject, MAIL, 1).await, "ann", None).await.unwrap();
     let (token, rows) = claim_queue(subject, MAIL, 2).await;
     mark(subject, token, &rows, &Transition::Deleted, at(2)).await;
-    let call = Effect::started(SMS, 0, at(2).unwrap());
+    let call = crate::effects::step(SMS, Some(Duration::from_mins(5)), None);
     let change = EffectChange { message_id: old.message_id, handler: SMS, from: None, to: Some(&call) };
     store.change_effect(&change).await.unwrap();
     assert_eq!(purge(subject, PurgeTarget::Dispatched, 3).await.rows, 2, "the event, and the replay");
@@ -134,7 +134,12 @@ pub async fn deliveries_of_a_purged_event_hide_no_new_event_with_its_id(subject:
     let sms = claim_queue(subject, SMS, 5).await.1;
     assert_eq!((orders(&mail), orders(&sms)), (vec![2], vec![1, 2]));
     assert_eq!(mail[0].envelope.message_id, old.message_id);
-    assert_eq!(store.show(sms[0].id, false).await.unwrap().effects, [call], "the call still isn't repeated");
+    let [copy] = store.show(sms[0].id, false).await.unwrap().effects.try_into().unwrap();
+    assert_eq!(
+        (copy.label(), copy.started_at),
+        ("uncertain", call.started_at),
+        "the provider knows only the old id"
+    );
     let read = EffectChange { message_id: sms[0].envelope.message_id, handler: MAIL, from: None, to: None };
     let state = store.change_effect(&read).await.unwrap().unwrap().state;
     assert_eq!(state, EffectState::Uncertain, "a call without a record needs consent under the other id");

@@ -1,4 +1,6 @@
 //! The check with which an idle relay replaces its polls. It may always report rows, so the cases assert only when it must.
+//!
+//! Also the rows that aren't due yet, to which a test relay moves its clock.
 #![allow(missing_docs)] // The names describe the tests.
 
 use super::{
@@ -11,9 +13,10 @@ use crate::{
     subject::Subject,
 };
 use outbox_core::{
-    DueTime, EventName, OutboxStore,
+    DueTime, Envelope, EventName, MessageId, OutboxOperator, OutboxStore,
     observe::ClaimedRow,
-    spi::{AttemptOutcome, ClaimRequest, LeaseToken, Transition},
+    spi::{AttemptOutcome, ClaimRequest, LeaseToken, MANY_ROUTES, Transition, delivery::Table},
+    testing::Inspect,
 };
 use std::time::Duration;
 
@@ -28,6 +31,11 @@ async fn poll(subject: &impl Subject, routes: &[EventName], second: i64) -> (Lea
     ];
     assert!(store.may_have_due_rows(&all, at(second)).await.unwrap(), "second {second}");
     assert!(store.may_have_due_rows(routes, at(second)).await.unwrap(), "second {second}");
+    let others = (0..MANY_ROUTES).flat_map(|n| {
+        [EventName::stored(format!("other.event-{n}"), 1), queue(&format!("other.handler-{n}"))[0].clone()]
+    });
+    let many: Vec<_> = others.chain(all).collect();
+    assert!(store.may_have_due_rows(&many, at(second)).await.unwrap(), "second {second}");
     let request = ClaimRequest { routes, ..request(9, at(second)) };
     let mut rows = store.claim(&request).await.unwrap().rows;
     rows.extend(store.claim_ordered(&request, BESIDE).await.unwrap().rows);
@@ -38,6 +46,13 @@ async fn poll(subject: &impl Subject, routes: &[EventName], second: i64) -> (Lea
 
 pub async fn the_check_reports_each_row_that_a_poll_finds(subject: &impl Subject) {
     open_queues(subject).await;
+    // Rows of events that aren't checked wait before and after the others.
+    subject
+        .append(
+            &["a.unread", "z.unread"]
+                .map(|name| Envelope::stored(MessageId::new(), name.into(), 1, "{}".into())),
+        )
+        .await;
     let mut scheduled = placed(3);
     scheduled.due = at(2_000).map(DueTime::At);
     for (start, event) in [(0, placed(1)), (1_000, placed(2).with_ordering_key("key")), (2_000, scheduled)] {
@@ -59,4 +74,25 @@ pub async fn the_check_reports_each_row_that_a_poll_finds(subject: &impl Subject
             mark(subject, token, &rows, &end, at(start + 65)).await;
         }
     }
+}
+
+pub async fn a_test_finds_the_rows_that_wait_in_the_order_of_their_times(subject: &impl Subject) {
+    let store = subject.store();
+    let due = [None, at(500), at(1), at(5), at(400)];
+    let events = due.map(|due| {
+        let mut event = placed(1);
+        event.due = due.map(DueTime::At);
+        event
+    });
+    let ids = subject.append(&events).await;
+    let claim = ClaimRequest { lease: Duration::from_secs(450), ..request(1, at(0)) };
+    assert_eq!(store.claim(&claim).await.unwrap().rows.len(), 1);
+    store.skip(ids[3], "ann", None).await.unwrap();
+    let waiting = async |table, limit| {
+        let rows = store.waiting_rows(table, at(1).unwrap_or_default(), limit).await.unwrap();
+        rows.iter().map(|row| row.id).collect::<Vec<_>>()
+    };
+    assert_eq!(waiting(Table::Outbox, 9).await, [ids[4], ids[0], ids[1]]);
+    assert_eq!(waiting(Table::Outbox, 1).await, [ids[4]]);
+    assert_eq!(waiting(Table::Deliveries, 9).await, []);
 }

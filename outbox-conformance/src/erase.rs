@@ -1,47 +1,172 @@
-//! Erasing the events of an aggregate.
+//! Erasing the events about one person.
 #![allow(missing_docs)] // The names describe the tests.
 
 use super::{
-    at,
-    deliveries::{MAIL, SMS, claim_events, claim_queue, handed_over, of_key, orders, reject_first},
+    at, claim,
+    deliveries::{MAIL, SMS, claim_events, claim_queue, dead, handed_over, of_key, orders, reject_first},
     mark,
 };
-use crate::subject::Subject;
+use crate::{
+    events::{OrderPlaced, placed},
+    subject::Subject,
+    wait::until,
+};
 use outbox_core::{
-    OutboxOperator, OutboxStore,
-    operate::{Effect, Erase},
+    Envelope, OutboxOperator, OutboxStore, RowId, Scheduled,
+    operate::{Effect, Erase, EraseReport, KeptReason, OperateError},
     spi::{EffectChange, Transition},
     testing::Inspect,
 };
+use std::time::Duration;
 
-pub async fn an_aggregate_is_erased_everywhere_once_no_relay_has_its_events(subject: &impl Subject) {
+/// Erases, and returns the number of deleted events and the rows that stay.
+async fn erase(subject: &impl Subject, request: &Erase<'_>) -> (u64, Vec<(RowId, KeptReason)>) {
+    let report: EraseReport = match subject.store().erase(request).await {
+        Ok(report) if report.is_complete() || request.dry_run => report,
+        Err(OperateError::Incomplete(report)) if !report.is_complete() => *report,
+        other => panic!("{other:?}"),
+    };
+    (report.events, report.left.iter().map(|row| (row.id, row.reason)).collect())
+}
+
+fn customer(second: i64) -> Erase<'static> {
+    let mut request = Erase::new("customer", "7");
+    request.now = at(second);
+    request
+}
+
+async fn dispatched(subject: &impl Subject, events: &[Envelope]) -> Vec<RowId> {
+    let ids = subject.append(events).await;
+    let (token, rows) = claim(subject, 99, at(0)).await;
+    mark(subject, token, &rows, &Transition::Dispatched, at(0)).await;
+    ids
+}
+
+pub async fn an_aggregate_is_erased_everywhere_once_no_handler_is_owed_its_events(subject: &impl Subject) {
     // Both aggregates have the same ordering key.
     let of = |order, customer| of_key(order).with_aggregate("customer", customer);
     let store = subject.store();
     let events = [of(1, "7"), of(2, "7 ")];
     handed_over(subject, &events).await;
-    subject.append(&[of(3, "7"), of(4, "7 ")]).await;
-    reject_first(subject, MAIL, 1).await;
+    let waiting = subject.append(&[of(3, "7")]).await[0];
+    let letter = reject_first(subject, MAIL, 1).await;
     assert_eq!(claim_queue(subject, MAIL, 2).await.1, [], "the dead letter blocks its key");
     let call = Effect::started(SMS, 0, at(2).unwrap());
     let read = EffectChange { message_id: events[0].message_id, handler: SMS, from: None, to: None };
     store.change_effect(&EffectChange { to: Some(&call), ..read }).await.unwrap();
     let (token, held) = claim_queue(subject, SMS, 2).await;
 
-    let mut request = Erase::new("customer", "7");
-    request.dry_run = true;
-    request.now = at(3);
-    let counted = store.erase(&request).await.unwrap();
-    assert_eq!((counted.events, counted.undelivered, subject.rows().await.len()), (2, 2, 4));
-    request.dry_run = false;
-    let report = store.erase(&request).await.unwrap();
-    assert_eq!((report.events, report.left.len()), (1, 3), "a relay has a delivery of the first event");
-    mark(subject, token, &held, &Transition::Release, at(3)).await;
-    let report = store.erase(&request).await.unwrap();
-    assert_eq!((report.events, report.left), (1, vec![]));
+    let mut request = customer(3);
+    let (deleted, mut left) = erase(subject, &request).await;
+    left.sort_by_key(|(id, reason)| (*reason, *id));
+    let owed = [(held[0].id, KeptReason::Owed), (waiting, KeptReason::Owed)];
+    assert_eq!((deleted, left), (0, [&owed[..], &[(letter, KeptReason::DeadLetter)]].concat()));
+    request.delete_dead_letters = true;
+    request.delete_scheduled = true;
+    assert_eq!(erase(subject, &request).await, (0, vec![owed[1], owed[0]]));
+    assert!(store.change_effect(&read).await.unwrap().is_some(), "the call isn't over");
 
-    assert_eq!((subject.rows().await.len(), store.all_deliveries().await.unwrap().len()), (2, 2));
+    mark(subject, token, &held, &Transition::Deleted, at(3)).await;
+    request.dry_run = true;
+    assert_eq!((erase(subject, &request).await, subject.rows().await.len()), ((1, vec![owed[1]]), 3));
+    request.dry_run = false;
+    assert_eq!(erase(subject, &request).await, (1, vec![owed[1]]));
+    assert_eq!((subject.rows().await.len(), store.all_deliveries().await.unwrap().len()), (2, 1));
     assert_eq!(store.change_effect(&read).await.unwrap(), None);
     assert_eq!(orders(&claim_queue(subject, MAIL, 4).await.1), [2]);
-    assert_eq!(orders(&claim_events(subject, 9, 4).await.1), [4]);
+    assert_eq!(orders(&claim_events(subject, 9, 4).await.1), [3]);
+}
+
+pub async fn a_store_erases_only_what_the_request_allows_under_its_locks(subject: &impl Subject) {
+    let of = |order| placed(order).with_aggregate("customer", "7");
+    let due = at(100).unwrap();
+    let reminder = Envelope::new(&Scheduled::at(due, OrderPlaced { order_id: 5, total_cents: 1 })).unwrap();
+    let events = [
+        placed(1).with_aggregate("customer", "8"),
+        of(2),
+        of(3),
+        of(4),
+        reminder.with_aggregate("customer", "7"),
+    ];
+    dispatched(subject, &events[..1]).await;
+    let letters = subject.append(&events[1..3]).await;
+    let (token, rows) = claim(subject, 2, at(0)).await;
+    mark(subject, token, &rows, &dead(), at(0)).await;
+    subject.append(&events[3..]).await;
+    // As if an operator had replayed it after the scan.
+    subject.store().replay(letters[0], "ann", None).await.unwrap();
+
+    let messages = events.each_ref().map(|event| event.message_id);
+    let store = subject.store();
+    assert_eq!(store.erase_messages(&customer(1), &messages).await.unwrap(), 0);
+    let mut request = customer(100);
+    request.delete_scheduled = true;
+    assert_eq!(store.erase_messages(&request, &messages).await.unwrap(), 0, "the reminder is due");
+    request.now = at(99);
+    assert_eq!(store.erase_messages(&request, &messages).await.unwrap(), 1);
+    request.delete_dead_letters = true;
+    assert_eq!(store.erase_messages(&request, &messages).await.unwrap(), 1);
+    let left: Vec<_> = subject.rows().await.iter().map(|row| row.envelope.message_id).collect();
+    assert_eq!(left, [0, 1, 3, 1].map(|index| messages[index]));
+}
+
+pub async fn an_erasure_by_a_header_stays_within_one_tenant(subject: &impl Subject) {
+    let invoice =
+        |id: i32| placed(id).with_aggregate("invoice", &id.to_string()).with_header("customer", "7");
+    let events = [
+        invoice(1).with_header("tenant", "acme"),
+        invoice(2).with_header("tenant", "zeta"),
+        invoice(3),
+        placed(4).with_header("tenant", "acme"),
+        placed(5).with_header("customer", "7 "),
+    ];
+    let ids = dispatched(subject, &events).await;
+    let store = subject.store();
+    let all = Erase::by_header("customer", "7");
+    let refused = store.erase(&all).await.unwrap_err();
+    assert!(
+        matches!(&refused, OperateError::Ambiguous { values, .. } if *values == ["acme", "zeta"]),
+        "{refused}"
+    );
+    let unset = store.erase(&Erase::by_header("customer", "")).await;
+    assert!(matches!(unset, Err(OperateError::Selection { .. })), "{unset:?}");
+
+    let mut acme = all.with_header("tenant", "acme");
+    assert_eq!(erase(subject, &acme).await, (1, vec![(ids[2], KeptReason::WithoutHeader)]));
+    acme.delete_without_header = true;
+    assert_eq!(erase(subject, &acme).await, (1, vec![]));
+    let left: Vec<_> = subject.rows().await.iter().map(|row| row.id).collect();
+    assert_eq!(left, [ids[1], ids[3], ids[4]]);
+}
+
+pub async fn an_erasure_waits_for_owed_events_but_not_behind_a_dead_letter(subject: &impl Subject) {
+    let ids = subject.append(&[1, 2, 3].map(|order| of_key(order).with_aggregate("customer", "7"))).await;
+    let (token, rows) = claim_events(subject, 9, 0).await;
+    mark(subject, token, &rows[..1], &Transition::Dispatched, at(0)).await;
+    let mut request = customer(1);
+    request.wait = Duration::MAX;
+    let relay = async {
+        until("the first event is erased", async || subject.rows().await.len() == 2).await;
+        mark(subject, token, &rows[1..2], &dead(), at(1)).await;
+        mark(subject, token, &rows[2..], &Transition::Release, at(1)).await;
+    };
+    let (erased, ()) = tokio::join!(erase(subject, &request), relay);
+    assert_eq!(erased, (1, vec![(ids[1], KeptReason::DeadLetter), (ids[2], KeptReason::Owed)]));
+}
+
+pub async fn an_erasure_refuses_a_second_tenant_that_appears_while_it_waits(subject: &impl Subject) {
+    let of = |tenant| placed(1).with_aggregate("customer", "7").with_header("tenant", tenant);
+    dispatched(subject, &[of("acme")]).await;
+    subject.append(&[of("acme")]).await;
+    let (token, rows) = claim(subject, 1, at(0)).await;
+    let mut request = customer(1);
+    request.wait = Duration::MAX;
+    let relay = async {
+        until("the first event is erased", async || subject.rows().await.len() == 1).await;
+        dispatched(subject, &[of("zeta")]).await;
+        mark(subject, token, &rows, &Transition::Deleted, at(1)).await;
+    };
+    let (refused, ()) = tokio::join!(subject.store().erase(&request), relay);
+    assert!(matches!(refused, Err(OperateError::Ambiguous { .. })), "{refused:?}");
+    assert_eq!(subject.rows().await.len(), 1);
 }

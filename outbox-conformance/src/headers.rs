@@ -4,13 +4,13 @@
 use super::{
     at,
     deliveries::{MAIL, SMS, claim_queue, handed_over, of_key, orders},
-    mark,
+    mark, repeating,
 };
 use crate::{events::placed, subject::Subject};
 use chrono::DateTime;
 use outbox_core::{
     OutboxOperator, OutboxStore, RowId,
-    operate::{CatchUp, HeaderFilter, ListFilter, ListRequest, Pause},
+    operate::{HeaderFilter, ListFilter, ListRequest, Pause},
     spi::Transition,
 };
 
@@ -74,7 +74,7 @@ pub async fn each_header_has_its_own_pause(subject: &impl Subject) {
 
 async fn catch_up_acme(subject: &impl Subject, handler: &str) -> u64 {
     let header = HeaderFilter::new("tenant", "acme");
-    let mut request = CatchUp::new(handler, DateTime::UNIX_EPOCH);
+    let mut request = repeating(handler, DateTime::UNIX_EPOCH);
     request.header = Some(&header);
     subject.store().catch_up(&request, "ann", None).await.unwrap().events
 }

@@ -6,7 +6,7 @@ use super::{
     deliveries::{
         MAIL, SMS, claim_events, claim_queue, handed_over, handing, of_key, open_queues, purge, queue,
     },
-    mark, request,
+    mark, repeating, request,
 };
 use crate::{
     events::{OrderPlaced, placed},
@@ -15,8 +15,8 @@ use crate::{
 use outbox_core::{
     Envelope, ErrorClass, OutboxOperator, OutboxStore, RowId, Scheduled,
     operate::{
-        CatchUp, Erase, HandlerHistory, HandlerOutcome, HandlerState, ListFilter, ListRequest, Progress,
-        PurgeTarget, StateFilter,
+        Erase, HandlerHistory, HandlerOutcome, HandlerState, ListFilter, ListRequest, Progress, PurgeTarget,
+        StateFilter,
     },
     spi::{AttemptOutcome, ClaimRequest, FailedAttempt, Transition},
 };
@@ -81,8 +81,7 @@ pub async fn a_kept_delivery_gives_way_to_a_new_one(subject: &impl Subject) {
     mark(subject, token, &rows, &handing(&[MAIL], Transition::Dispatched), at(0)).await;
     let first = succeed_late(subject).await;
 
-    // A catch-up of one event leaves open deliveries alone.
-    let mut again = CatchUp::new(MAIL, at(0).unwrap());
+    let mut again = repeating(MAIL, at(0).unwrap());
     again.event = Some("orders.order-placed");
     assert_eq!(store.catch_up(&again, "ann", None).await.unwrap().events, 1);
     let second = succeed_late(subject).await;

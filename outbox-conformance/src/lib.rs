@@ -25,6 +25,7 @@
 
 mod cases;
 pub mod events;
+mod service;
 pub mod subject;
 #[doc(hidden)]
 pub mod wait;
@@ -35,11 +36,13 @@ pub mod claim;
 pub mod control;
 pub mod deliveries;
 pub mod due;
+pub mod effects;
 pub mod erase;
 pub mod errors;
 pub mod headers;
 pub mod history;
 pub mod inbound;
+pub mod late_handlers;
 pub mod list;
 pub mod mark;
 pub mod operate;
@@ -47,12 +50,15 @@ pub mod ordered;
 pub mod permits;
 pub mod publish_again;
 pub mod purge;
+pub mod receivers;
 pub mod recover;
 pub mod registry;
 pub mod renew;
+pub mod repair;
 pub mod retry;
 pub mod schedules;
 pub mod signals;
+pub mod unhandled;
 pub mod values;
 
 use crate::{
@@ -63,6 +69,7 @@ use chrono::{DateTime, TimeDelta, Utc};
 use outbox_core::{
     EventName, OutboxStore,
     observe::ClaimedRow,
+    operate::CatchUp,
     spi::{Announcement, ClaimRequest, Claimed, LeaseToken, Mark, MarkReport, Recovery, Transition},
 };
 use std::{sync::LazyLock, time::Duration};
@@ -149,6 +156,13 @@ pub async fn mark(
     };
     let marks: Vec<_> = rows.iter().map(mark).collect();
     subject.store().mark(&marks, now).await.unwrap()
+}
+
+/// Returns a request to give a handler the events since a time, also those that it has had.
+pub fn repeating(handler: &str, since: Time) -> CatchUp<'_> {
+    let mut request = CatchUp::new(handler, since);
+    request.repeat = true;
+    request
 }
 
 /// The ids of claimed rows.

@@ -9,7 +9,7 @@ use crate::{
 use outbox_core::{
     Envelope, ErrorClass, MessageId, OutboxOperator, OutboxStore, RowId, Status,
     operate::{ListFilter, ListRequest, OperateError, Progress, Purge, PurgeTarget, ReplayPlan, StateFilter},
-    spi::{AttemptOutcome, FailedAttempt, Transition},
+    spi::{AttemptOutcome, FailedAttempt, Transition, search_page},
 };
 use std::time::Duration;
 
@@ -208,6 +208,9 @@ pub async fn contents_are_returned_only_on_request(subject: &impl Subject) {
     assert_eq!((contents.payload, contents.headers), (envelope.payload, r#"{"tenant":"acme"}"#.to_owned()));
     assert_eq!(subject.store().show(id, true).await.unwrap().row, page.rows[0]);
     assert!(!format!("{page:?}").contains("acme"), "{page:?}");
+    let page = subject.store().list(&ListRequest { headers: true, ..ListRequest::new(&all) }).await.unwrap();
+    let contents = page.rows[0].contents.clone().unwrap();
+    assert_eq!((&*contents.payload, &*contents.headers), ("", r#"{"tenant":"acme"}"#));
 }
 
 pub async fn a_row_is_shown_with_its_attempts_and_its_replays(subject: &impl Subject) {
@@ -348,5 +351,22 @@ pub async fn a_search_without_an_index_pauses_after_some_rows(subject: &impl Sub
             }
         }
         assert_eq!(seen, pages, "newest first: {newest_first}");
+    }
+}
+
+pub async fn a_search_for_a_page_continues_until_it_is_full_or_complete(subject: &impl Subject) {
+    let mut rows = placed_many(12);
+    for index in [1, 2, 9] {
+        rows[index] = placed(1).with_aggregate("order", "7");
+    }
+    let ids = subject.append(&rows).await;
+    let order = filter(|filter| filter.aggregate_id = Some("7".into()));
+    for (newest_first, limit, expected, next) in
+        [(false, 9, vec![1, 2, 9], None), (true, 9, vec![9, 2, 1], None), (true, 2, vec![9, 2], Some(ids[2]))]
+    {
+        let request = ListRequest { newest_first, limit, max_read: Some(2), ..ListRequest::new(&order) };
+        let page = search_page(subject.store(), &request).await.unwrap();
+        let expected: Vec<_> = expected.into_iter().map(|index| ids[index]).collect();
+        assert_eq!((page.rows.iter().map(|row| row.id).collect::<Vec<_>>(), page.next), (expected, next));
     }
 }

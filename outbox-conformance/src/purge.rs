@@ -9,7 +9,7 @@ use crate::{
 use outbox_core::{
     DueTime, Envelope, ErrorClass, EventName, OutboxOperator, OutboxStore,
     operate::{Progress, Purge, PurgeTarget},
-    spi::{AttemptOutcome, ClaimRequest, FailedAttempt, Transition},
+    spi::{AttemptOutcome, ClaimRequest, FailedAttempt, PurgeCursor, Transition},
 };
 use std::time::Duration;
 
@@ -71,6 +71,32 @@ pub async fn a_purge_deletes_at_most_its_limit(subject: &impl Subject) {
         deleted.push(subject.store().purge(&purge(4, year)).await.unwrap().rows);
     }
     assert_eq!(deleted, [4, 4, 2, 0]);
+}
+
+pub async fn a_cursor_misses_no_row_for_more_than_an_hour(subject: &impl Subject) {
+    let week = i64::try_from(WEEK).unwrap();
+    let mut cursors = [PurgeCursor::default(); 2];
+    let mut deleted = async |target: PurgeTarget, second| {
+        let cursor = &mut cursors[usize::from(target == PurgeTarget::History)];
+        let purge = Purge { target, ..purge(2, at(week + second)) };
+        subject.store().purge_from(&purge, cursor).await.unwrap().rows
+    };
+    let ids = subject.append(&placed_many(7)).await;
+    let failed = vec![FailedAttempt { handler: None, class: ErrorClass::Terminal, error: "no".into() }];
+    let dead = Transition::Dead(AttemptOutcome::new(Progress::new(), failed));
+    for (count, transition, second) in
+        [(1, dead, 0), (5, Transition::Dispatched, 0), (1, Transition::Dispatched, 600)]
+    {
+        let (token, rows) = claim(subject, count, at(second)).await;
+        mark(subject, token, &rows, &transition, at(second)).await;
+    }
+    // Batches end among rows with the same time, and the last row becomes old later.
+    for (second, expected) in [(300, 2), (300, 2), (300, 1), (600, 0), (601, 1)] {
+        assert_eq!(deleted(PurgeTarget::Dispatched, second).await, expected, "at {second}");
+    }
+    assert_eq!(deleted(PurgeTarget::History, 300).await, 0);
+    subject.store().skip_at(ids[0], "ann", None, at(week + 300)).await.unwrap();
+    assert_eq!(deleted(PurgeTarget::History, 300 + 3_600).await, 1);
 }
 
 /// The names of all states that a row can be in when a purge runs.

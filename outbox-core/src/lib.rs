@@ -67,12 +67,15 @@ pub mod spi;
 
 mod address;
 mod clock;
+mod mask;
 mod origin;
 mod panics;
 mod printed;
 mod start;
 mod stop_signal;
 mod store_rules;
+#[cfg(feature = "testing")]
+mod test_clock;
 mod time_span;
 mod tuning;
 mod wake;
@@ -86,7 +89,7 @@ pub use event::{
 };
 pub use handler::{
     AtMostOnce, Batch, BatchArgument, Call, EventSet, FromMessage, Handler, HandlerError, HandlerFn,
-    MessageContext, Requirement, ResultExt, State,
+    MessageContext, Requirement, ResultExt, State, Step, StepCall,
 };
 #[cfg(feature = "opentelemetry")]
 pub use observe::otel;

@@ -1,5 +1,6 @@
 //! Catches panics of user code.
 
+use crate::mask::mask;
 use std::{
     future::poll_fn,
     panic::{AssertUnwindSafe, catch_unwind},
@@ -18,11 +19,11 @@ pub(crate) fn call_observer(observer: impl FnOnce()) {
 ///
 /// # Errors
 ///
-/// The panic message, if the panic value is a string.
+/// The [masked](mask) panic message, if the panic value is a string.
 pub fn catch_panic<T>(run: impl FnOnce() -> T) -> Result<T, Option<String>> {
     catch_unwind(AssertUnwindSafe(run)).map_err(|panic| {
-        let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
-        let text = text.or_else(|| panic.downcast_ref::<String>().cloned());
+        let text = panic.downcast_ref::<&str>().copied();
+        let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).map(mask);
         // Dropping the panic value can panic as well. The value of that second panic is leaked, because dropping it
         // could panic again.
         if let Err(another) = catch_unwind(AssertUnwindSafe(|| drop(panic))) {

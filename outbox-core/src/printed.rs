@@ -33,6 +33,12 @@ pub fn one_line(text: &str) -> String {
     visible(&text.replace(char::is_control, " ")).into_owned()
 }
 
+/// Lists the first twenty ordering keys in one line.
+pub fn key_list(keys: &[String]) -> String {
+    let named: Vec<_> = keys.iter().take(20).map(|key| one_line(key)).collect();
+    named.join(", ") + if keys.len() > named.len() { " and more" } else { "" }
+}
+
 /// Quotes an argument for the shell if necessary. The result has only visible characters, and no backtick.
 pub fn shell(text: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-./:@%+=,".contains(c);

@@ -4,6 +4,7 @@
 
 pub use crate::{
     address::{HIDDEN_ADDRESS, without_login},
+    clock::test_time,
     event::{
         MAX_AGGREGATE_ID_BYTES, MAX_AGGREGATE_TYPE_BYTES, MAX_CORRELATION_ID_BYTES, MAX_HEADERS_BYTES,
         MAX_ORDERING_KEY_BYTES, MAX_PAYLOAD_BYTES, MAX_PAYLOAD_DEPTH, PayloadReader, aggregate_key,
@@ -11,8 +12,9 @@ pub use crate::{
     },
     handler::{
         BatchArguments, Canceller, Deadline, DeadlinePause, Dispatch, Finish, HandledRow, HandlerFuture,
-        HandlerOutput, States, Verdict, Verdicts,
+        HandlerOutput, States, TransactionCheck, Verdict, Verdicts,
     },
+    mask::mask,
     observe::{
         count_written, dead_letter_observer,
         gauges::{Gauge, GaugeValue, gauges},
@@ -20,22 +22,24 @@ pub use crate::{
     },
     operate::{
         allowed::{Refusal, RowState},
-        both_tables::{list_both, only_for_events},
+        both_tables::{candidates_of_both, list_among_both, list_both, only_for_events, shown_effects},
         cause::{MaskValues, cause_of},
         dead_groups::{DeadGroup, DeadGroups},
         errors::{ErrorFilter, ErrorScope, LastFailure, RowErrors},
         handlers::update_fully,
+        matches::rows_by_id,
         outages::FailingRows,
         parse::{SPAN_HINT, TIME_HINT, parse_event, parse_span, parse_time, parse_until, stored_word},
         purge::{PurgeStop, purge_in_batches},
-        search::{as_listed, search},
+        repair::RepairSteps,
+        search::{as_listed, search, search_page},
         tools::forget_handlers,
     },
     origin::{Origin, command_line, log},
     panics::catch_panic,
-    printed::{code, code_parts, one_line, prose, shell, visible},
-    publish::{cached::Cached, dial::connect_to_any},
-    raise::{buffer::LastSave, transaction_outcome::*},
+    printed::{code, code_parts, key_list, one_line, prose, shell, visible},
+    publish::{cached::Cached, cloud_event::outgoing, dial::connect_to_any},
+    raise::{ReceiverIds, buffer::LastSave, transaction_outcome::*},
     router::HandlerDescriptor,
     row::{
         AttemptOutcome, FailedAttempt, Failure, HandlerReport, Isolation, LeaseToken, MAX_ERROR_CHARS,
@@ -44,13 +48,14 @@ pub use crate::{
     },
     start::{Assembled, Startup, Stores},
     store::{
-        Announcement, BLOCKED, Behind, CLOCK_TOLERANCE, ClaimRequest, Claimed, Control, EffectChange, Ended,
-        JUST_CLAIMED, LockedRow, Mark, MarkReport, MarksHeldUp, PermitRequest, Permits, Queue, QueuedRow,
-        Rate, Registry, RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport, ScheduleAdvance,
-        ScheduleCursors, Selection, WITHOUT_TURN, catch_up, delivery, shown_as_uncertain, with_time_limit,
+        Announcement, BLOCKED, BackfillDefinition, Behind, CLOCK_TOLERANCE, ClaimRequest, Claimed, Consent,
+        Control, EffectChange, Ended, JUST_CLAIMED, LockedRow, MAX_CANDIDATES, Mark, MarkReport, MarksHeldUp,
+        PermitRequest, Permits, PurgeCursor, PurgePart, Queue, QueuedRow, Rate, Registry, RegistryUpdate,
+        Renewal, RenewalReport, RetryFailing, RetryReport, ScheduleAdvance, ScheduleCursors, Selection,
+        WITHOUT_TURN, catch_up, delivery, shown_as_uncertain, with_time_limit,
     },
     time_span::{exact_span, span},
-    tuning::{MAX_LOOKS, MAX_RUN, MAX_WINDOW, STORE_TIMEOUT},
+    tuning::{MANY_ROUTES, MAX_LOOKS, MAX_RUN, MAX_WINDOW, STORE_TIMEOUT},
     wake::{LocalCommits, OutboxName, wake_local_relays, wake_local_relays_of, wake_relays_of},
 };
 
@@ -68,6 +73,7 @@ pub mod store_rules {
 pub mod doctor {
     pub use crate::operate::tools::doctor::{
         AffectedRows, CheckFailed, CheckResult, Context, DeliveryProblems, ExpiredLease, LateRows,
-        check_backfills, check_catch_ups, check_delivery, check_received, purge_behind, time,
+        UnhandledEvents, check_backfills, check_catch_ups, check_delivery, check_received,
+        no_aggregate_index, purge_behind, time,
     };
 }

@@ -38,8 +38,8 @@ pub use outbox_core::{
     Lag, MessageContext, MessageId, Monitor, OrderingPolicy, OutboxOperator, OutboxRow, OutboxStore,
     OutboxTools, PassReport, Payload, PayloadSchemas, Raisable, Relay, RelayConfig, RelayError, RelayHandle,
     RelayHealth, Requirement, ResultExt, Retention, RetryPolicy, Router, RouterBuilder, RouterError,
-    RouterErrors, RowId, Scheduled, SetupRisk, SetupRisks, SetupWarning, State, Status, StoreError,
-    StoreErrorKind, UnknownValue, Unordered, Upcast, consume, doctor, observe, operate,
+    RouterErrors, RowId, Scheduled, SetupRisk, SetupRisks, SetupWarning, State, Status, Step, StepCall,
+    StoreError, StoreErrorKind, UnknownValue, Unordered, Upcast, consume, doctor, observe, operate,
     publish::{self, Publication},
     registered_events, sensitive, stop_signal, trace, wake_relays,
 };
@@ -66,7 +66,7 @@ pub use outbox_derive::MongoEventSet as EventSet;
 /// What most files need to declare, save and handle events: `use outbox_mongodb::prelude::*;`.
 pub mod prelude {
     pub use crate::{
-        EventSet, HandlerError, MessageContext, MongoStore, OutboxEvent, ResultExt as _, SaveError, Tx,
+        EventSet, HandlerError, MessageContext, MongoStore, OutboxEvent, ResultExt as _, SaveError, Step, Tx,
         handler,
     };
     pub use mongodb::bson::doc;

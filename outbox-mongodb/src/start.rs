@@ -275,6 +275,7 @@ impl From<ConsumerError> for StartError {
     fn from(error: ConsumerError) -> Self {
         match error {
             ConsumerError::Relay(error) => Self::Relay(error),
+            ConsumerError::Risks(risks) => Self::Risks(risks),
             error => Self::Consumer(error),
         }
     }

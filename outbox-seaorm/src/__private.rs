@@ -5,7 +5,7 @@ pub use crate::{
         Aggregate, Change, CloneableAggregate, IsActiveModel, Operation, OutboxConnection, OutboxEntity,
         SaveError, Settings, WithoutEntity,
         on_save::{self, OwnHooks, refused},
-        require_deleted, save, version_number,
+        reload_header_columns, require_deleted, save, version_number,
     },
     sql::names::TableNames,
 };

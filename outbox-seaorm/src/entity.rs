@@ -17,9 +17,10 @@
 use crate::sql::names::TableNames;
 use sea_orm::{QuerySelect, Select, entity::prelude::*, sea_query::Alias};
 use sea_orm_migration::async_trait;
+use std::fmt;
 
-/// A stored event with its delivery state. `Debug` prints the payload.
-#[derive(Clone, Debug, PartialEq, DeriveEntityModel)]
+/// A stored event with its delivery state. `Debug` omits the payload and the headers.
+#[derive(Clone, PartialEq, DeriveEntityModel)]
 #[sea_orm(table_name = "outbox")]
 #[non_exhaustive]
 pub struct Model {
@@ -60,6 +61,25 @@ pub struct Model {
     pub failing_since: Option<DateTimeUtc>,
     /// When the dead letter was skipped, or its replay dispatched.
     pub resolved_at: Option<DateTimeUtc>,
+}
+
+impl fmt::Debug for Model {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Model")
+            .field("id", &self.id)
+            .field("message_id", &self.message_id)
+            .field("replay", &self.replay)
+            .field("event_type", &self.event_type)
+            .field("event_version", &self.event_version)
+            .field("aggregate_type", &self.aggregate_type)
+            .field("aggregate_id", &self.aggregate_id)
+            .field("ordering_key", &self.ordering_key)
+            .field("status", &self.status)
+            .field("attempts", &self.attempts)
+            .field("available_at", &self.available_at)
+            .field("last_error", &self.last_error)
+            .finish_non_exhaustive()
+    }
 }
 
 #[derive(Clone, Copy, Debug, EnumIter, DeriveRelation)]

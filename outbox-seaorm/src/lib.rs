@@ -87,7 +87,7 @@
 //! | [`append`], [`OutboxTransaction`] | store events in a transaction with other queries |
 //! | [`handler`], [`State`], [`MessageContext`], [`HandlerError`] | handle an event |
 //! | [`EventSet`](macro@EventSet), [`Batch`] | handle several types of events, or many events in one call |
-//! | [`Tx`], [`AtMostOnce`] | a handler whose changes happen exactly once, or whose effect never repeats |
+//! | [`Tx`], [`Step`], [`AtMostOnce`] | a handler whose changes happen exactly once, or whose call to a provider never repeats |
 //! | [`start()`], [`StartOptions`], [`RelayConfig`], [`RouterBuilder`] | create the tables, and run the handlers |
 //! | [`Publication`] | sends events to a message broker |
 //!
@@ -167,7 +167,7 @@ pub use outbox_core::__private::{EventSet, OutboxEvent};
 pub use outbox_core::otel;
 pub use outbox_core::{
     AtMostOnce, Batch, EventBuffer, HandlerError, MessageContext, MessageId, RelayConfig, RelayHandle,
-    ResultExt, RetryPolicy, RouterBuilder, Scheduled, State, consume, observe, operate,
+    ResultExt, RetryPolicy, RouterBuilder, Scheduled, State, Step, StepCall, consume, observe, operate,
     publish::{self, Publication},
     sensitive, stop_signal, trace, wake_relays,
 };
@@ -311,6 +311,7 @@ pub use outbox_derive::seaorm_handler as handler;
 /// | `tables = TABLES` | a [`TableNames`] constant | the default names |
 /// | `version = column` | optimistic locking: an integer column that counts the saves of the root. If the root was saved elsewhere since it was loaded, a save returns [`SaveError::Stale`]. Adds a statement to each save | none |
 /// | `numbered` | gives its events [numbers without gaps](MessageContext::event_number). Adds two statements to each save with events | off |
+/// | `headers(tenant = tenant_id)` | gives its events [headers from columns](OutboxEntity::HEADERS) of the root. Adds a statement to a delete, and on MySQL to an update without `version` | none |
 /// | `crate = ::path` | path of `outbox_seaorm` | `::outbox_seaorm` |
 /// | `#[aggregate(root)]` | on the field with the `ActiveModel` or `ActiveModelEx` | required |
 /// | `#[aggregate(events)]` | on the field written `EventBuffer<your::Model>` (`ModelEx` for an `ActiveModelEx`) | required |
@@ -383,6 +384,7 @@ pub use outbox_derive::SeaOrmEventSet as EventSet;
 /// | `version = column` | [`OutboxEntity::VERSION_COLUMN`] |
 /// | `tables = TABLES` | [`OutboxEntity::TABLES`] |
 /// | `numbered` | [`OutboxEntity::NUMBERED`] |
+/// | `headers(tenant = tenant_id, "customer-id" = customer_id)` | [`OutboxEntity::HEADERS`] |
 /// | `accept_cascades` | [`start()`] accepts foreign keys that change this entity's rows without an event |
 /// | `unique_id` | the column `id` has `#[sea_orm(unique)]`, so SeaORM defines `delete_by_id` itself |
 /// | `crate = ::path` | the path of `outbox_seaorm`, if you renamed or re-export it |

@@ -5,7 +5,7 @@
 
 pub use crate::{
     Aggregate, Change, EventBuffer, EventSet, HandlerError, MessageContext, OutboxConnection, OutboxEvent,
-    Raise, ResultExt as _, SaveError, Tx, WithEvents, on_save,
+    Raise, ResultExt as _, SaveError, Step, Tx, WithEvents, on_save,
 };
 // The derive of `JsonSchema` names its crate, which an application then needn't depend on.
 pub use outbox_derive::seaorm_handler as handler;

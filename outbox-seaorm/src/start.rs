@@ -206,6 +206,7 @@ impl StartOptions {
     pub fn store(&self, db: &DatabaseConnection) -> SeaOrmStore {
         let mut store = self.tables.store(db.clone());
         store.archive.clone_from(&self.startup.archive);
+        store.received_tables = self.received_tables;
         store
     }
 
@@ -277,10 +278,11 @@ impl StartOptions {
     ) -> Result<Assembled<SeaOrmStore>, StartError> {
         self.startup.validate().map_err(RelayError::from)?;
         let received_tables = self.tables_of_consumers().map_err(RelayError::from)?;
-        backfill::check_all(&self.backfills, self.tables).map_err(StartError::Backfill)?;
+        backfill::check_all(&self.backfills, self.tables, db.get_database_backend())
+            .map_err(StartError::Backfill)?;
         let mut own = self.store(db);
         let Self { startup, tables, wakes_across_processes, backfills, .. } = self;
-        own.backfills = BackfillFeed::of(backfills.iter().map(Backfill::name));
+        own.backfills = BackfillFeed::of(backfills.iter().map(Backfill::announced));
         let (migrates, runs_handlers) = (startup.migrates, startup.runs_handlers);
         let has_consumers = startup.has_consumers();
         if runs_handlers && !startup.shares_pool {
@@ -298,7 +300,7 @@ impl StartOptions {
         if let Some(pools) = stores.own.db.own_pools().filter(|_| startup.keeps_pool) {
             pools.record_state(&stores.for_states);
         }
-        let runner = backfill::runner::run(stores.for_handlers.clone(), pool.clone(), backfills);
+        let runner = backfill::runner::run(stores.for_handlers.clone(), pool.clone(), backfills.clone());
         let mut assembled = startup.assemble(&stores, |router| {
             router
                 .consumer_state(pool.sibling(received_tables))
@@ -318,12 +320,15 @@ impl StartOptions {
             let result = received_tables.migrate(db).await;
             assembled.check_received_migration(result).map_err(StartError::Migration)?;
         }
+        for backfill in &backfills {
+            let unknown = backfill.unknown_receiver(&mut assembled).await.map_err(RelayError::from)?;
+            unknown.map_or(Ok(()), |text| Err(StartError::Backfill(text)))?;
+        }
         for problem in temporary_folder(db).await.unwrap_or_default() {
             assembled.warnings.push(SetupWarning::new(problem.code, problem.to_string()));
         }
-        assembled.add_risks(duplicate_names(tables));
         if !db.is_mock_connection() {
-            add_risk_checks(&mut assembled, stores, preparation);
+            add_risk_checks(&mut assembled, stores, tables, preparation);
         }
         Ok(assembled.check_risks().await?)
     }
@@ -356,6 +361,7 @@ enum Preparation {
 fn add_risk_checks(
     assembled: &mut Assembled<SeaOrmStore>,
     Stores { own, received, .. }: Stores<SeaOrmStore, DatabaseConnection>,
+    tables: TableNames,
     preparation: Preparation,
 ) {
     let repairs = preparation == Preparation::Run;
@@ -368,6 +374,11 @@ fn add_risk_checks(
         assembled
             .add_risk_check("the tables of received events", move || risks::find(received.clone(), scope));
     }
+    let store = own.clone();
+    assembled.add_risk_check("the names of entities", move || {
+        let store = store.clone();
+        async move { risks::unless_skipped(&store, duplicate_names(&store.db, tables).await) }
+    });
     assembled.add_risk_check("the tables of entities", move || {
         let store = own.clone();
         async move { risks::unless_skipped(&store, table_risks(&store.db).await) }
@@ -426,7 +437,7 @@ pub enum StartError {
     /// A broker has rejected the subscription of a consumer.
     #[error(transparent)]
     Consumer(ConsumerError),
-    /// A [`Backfill`] has an invalid name, an unsupported primary key or other tables. The database wasn't changed.
+    /// A [`Backfill`] has an invalid name, an unsupported primary key, other tables or an unknown receiver.
     #[error("{0}")]
     Backfill(String),
 }
@@ -435,6 +446,7 @@ impl From<ConsumerError> for StartError {
     fn from(error: ConsumerError) -> Self {
         match error {
             ConsumerError::Relay(error) => Self::Relay(error),
+            ConsumerError::Risks(risks) => Self::Risks(risks),
             error => Self::Consumer(error),
         }
     }

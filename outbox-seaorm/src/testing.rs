@@ -4,11 +4,13 @@ pub use crate::save::on_save::watch::{WriteWatch, watch_writes};
 use crate::{
     save::{
         Aggregate,
+        headers::add_headers,
         scope::{Captured, capturing},
     },
     store::SeaOrmStore,
 };
 use async_trait::async_trait;
+use chrono::{DateTime, Utc};
 pub use outbox_core::testing::*;
 use outbox_core::{OutboxRow, StoreError, spi::delivery::Table};
 use parking_lot::Mutex;
@@ -21,7 +23,12 @@ use std::{future::Future, sync::Arc};
 ///
 /// If an event can't be stored.
 pub fn raised<A: Aggregate>(aggregate: &A, saved: &A::Model) -> Raised {
-    Raised::of(A::parts(aggregate).1, saved)
+    let buffer = A::parts(aggregate).1;
+    let mut events = Raised::of(buffer, saved).envelopes().to_vec();
+    if let Err(error) = add_headers(&mut events, A::HEADERS, saved, buffer.headers()) {
+        panic!("a raised event cannot be stored: {error}");
+    }
+    Raised::from_envelopes(events)
 }
 
 /// Returns the unsaved events of an aggregate that uses only `raise`.
@@ -76,5 +83,17 @@ impl Inspect for SeaOrmStore {
             row.id = Table::Deliveries.id(row.id);
         }
         Ok(rows)
+    }
+
+    async fn waiting_rows(
+        &self,
+        table: Table,
+        after: DateTime<Utc>,
+        limit: u32,
+    ) -> Result<Vec<OutboxRow>, StoreError> {
+        const WAITING: &str = "WHERE finished_at IS NULL AND COALESCE(lease_expires_at, available_at) > :now
+             ORDER BY COALESCE(lease_expires_at, available_at) LIMIT :limit";
+        let params = self.dialect.at(Some(after)).with("limit", i64::from(limit));
+        self.of(table).rows(WAITING, &params).await
     }
 }

@@ -48,7 +48,7 @@ impl Operator {
         self.with(Permission::Act, granted)
     }
 
-    /// Sets whether the operator may see payloads and headers. Each view is logged.
+    /// Sets whether the operator may see payloads and headers, and select events by any header. Each view is logged.
     #[must_use]
     pub fn may_see_payloads(self, granted: bool) -> Self {
         self.with(Permission::SeePayloads, granted)

@@ -122,6 +122,8 @@ fn routes(shared: Arc<Shared>) -> Router {
         .route("/handler", get(pages::trends::show))
         .route("/doctor", get(pages::doctor::show))
         .route("/find", get(pages::find::show))
+        .route("/replays", get(pages::replays::show))
+        .route("/result", get(actions::result::show))
         .route("/metrics", get(metrics::show))
         .route("/settings", get(pages::settings::show).post(pages::settings::change));
     let actions = Router::new()
@@ -132,7 +134,8 @@ fn routes(shared: Arc<Shared>) -> Router {
         .route("/catch-up", get(actions::catch_up::check).post(actions::catch_up::run))
         .route("/pause", get(actions::pause::check).post(actions::pause::run))
         .route("/resume", get(actions::resume::check).post(actions::resume::run))
-        .route("/purge", get(actions::purge::check).post(actions::purge::run));
+        .route("/purge", get(actions::purge::check).post(actions::purge::run))
+        .route_layer(from_fn(actions::once::submit));
     pages
         .merge(actions)
         .fallback(async || Failure::not_found())

@@ -3,6 +3,7 @@
 use crate::{
     access::{Action, Operator, Permission},
     failure::Failure,
+    filter::WEBHOOKS,
     params::Params,
     shared::{CachedSnapshot, Shared, Snapshot},
 };
@@ -11,6 +12,7 @@ use axum::{
     http::{HeaderMap, StatusCode, header::COOKIE},
 };
 use cookie::Cookie;
+use outbox_core::operate::HeaderFilter;
 use std::sync::Arc;
 
 /// The axum extractor for the request's [`Context`].
@@ -65,6 +67,19 @@ impl Context {
 
     pub(crate) fn may(&self, permission: Permission) -> bool {
         self.operator.has(permission)
+    }
+
+    /// Requires the permission for payloads if `params` select events by a header other than the tenant or the endpoint of a
+    /// webhook, because the result confirms a guessed value. Resuming needs none: each operator sees what is paused.
+    pub(crate) fn permit_headers(&self, path: &str, params: &Params) -> Result<(), Failure> {
+        let mut headers = params.all("header").filter_map(|text| text.parse::<HeaderFilter>().ok());
+        if path == "/resume" || headers.all(|header| header.is_tenant() || header.name() == WEBHOOKS.header) {
+            return Ok(());
+        }
+        self.require(Permission::SeePayloads).map_err(|failure| {
+            let why = "Only those who may see payloads can select events by a header other than tenant and webhook-endpoint.";
+            Failure { text: format!("{why} {}", failure.text), ..failure }
+        })
     }
 
     /// Fails with 403 Forbidden if the operator lacks the permission.

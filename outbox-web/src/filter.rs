@@ -84,7 +84,7 @@ pub(crate) fn breadcrumb(row: &ListedRow, now: DateTime<Utc>, base: &str) -> Mar
 }
 
 /// The names of the filter parameters other than `state`. Text values must match exactly, except `error`.
-const FIELDS: [&str; 19] = [
+const FIELDS: [&str; 20] = [
     "event",
     "handler",
     "class",
@@ -93,6 +93,7 @@ const FIELDS: [&str; 19] = [
     "failed",
     "key",
     "aggregate",
+    "aggregate-id",
     "message",
     "correlation",
     "header",
@@ -144,6 +145,13 @@ pub(crate) struct Filter {
     pub(crate) list: ListFilter,
 }
 
+/// A parameter of a filter that can't be used.
+pub(crate) struct Mistake {
+    /// The name of the parameter, if the filter has such a field.
+    pub(crate) field: Option<&'static str>,
+    pub(crate) text: String,
+}
+
 impl Filter {
     /// Parses the filter from a query string. `others` names additional accepted parameters that aren't conditions.
     pub(crate) fn parse(
@@ -152,67 +160,81 @@ impl Filter {
         signals: &Signals,
         now: DateTime<Utc>,
     ) -> Result<Self, Failure> {
-        params.only(&[&["state"], &FIELDS[..], others].concat())?;
+        let (filter, mistake) = Self::parse_for_form(params, others, signals, now);
+        mistake.map_or(Ok(filter), |mistake| Err(Failure::bad_request(mistake.text)))
+    }
+
+    /// Like [`parse`](Self::parse), but returns the typed values with the first mistake. Such a filter must select no events.
+    pub(crate) fn parse_for_form(
+        params: &Params,
+        others: &[&str],
+        signals: &Signals,
+        now: DateTime<Utc>,
+    ) -> (Self, Option<Mistake>) {
         let wanted = params.get("state").unwrap_or(DEAD.name);
         let state = STATES
             .iter()
             .find(|state| state.name == stored_word(wanted) || state.title.eq_ignore_ascii_case(wanted));
         let state = state.or_else(|| wanted.eq_ignore_ascii_case("dead").then_some(&DEAD));
-        let state = state.ok_or_else(|| invalid("state", wanted))?;
-        let value = |name: &'static str| Some((name, params.get(name)?.to_owned()));
-        let mut filter = Self {
-            state,
-            fields: FIELDS.into_iter().filter_map(value).collect(),
-            list: ListFilter::default(),
-        };
+        let unknown = params.only(&[&["state"], &FIELDS[..], others].concat()).err();
+        let unknown = unknown.or_else(|| state.is_none().then(|| invalid("state", wanted)));
+        let mut mistake = unknown.map(|failure| Mistake { field: None, text: failure.text });
+
+        let state = state.unwrap_or(&DEAD);
+        let mut filter = Self { state, fields: Vec::new(), list: ListFilter::default() };
         filter.list.state = state.filter;
-        for (name, value) in &mut filter.fields {
-            let set = match *name {
-                "dead-since" => {
-                    parse_time(value, now).map(|at| filter.list.dead_since = Some(at)).ok_or(TIME_HINT)
-                }
-                "deliveries" => {
-                    filter.list.without_deliveries = true;
-                    (value == "no").then_some(()).ok_or("must be no")
-                }
-                "cause" => {
-                    filter.list.errors.cause = Some(value.clone());
-                    Ok(())
-                }
-                "failed" => {
-                    filter.list.failed = true;
-                    (value == "yes").then_some(()).ok_or("must be yes")
-                }
-                "handler" => {
-                    let known = signals
-                        .handlers
-                        .iter()
-                        .find(|handler| handler.name() == value || handler.id == *value);
-                    filter.list.handler_events =
-                        known.map(|handler| handler.versions.clone()).unwrap_or_default();
-                    filter.list.set(name, known.map_or(&**value, |handler| &handler.id))
-                }
-                "waits-for" => {
-                    let known = signals.handlers.iter().find(|handler| handler.name() == value);
-                    let id = known.map_or(&**value, |handler| &handler.id);
-                    filter.list.waits_for = signals.backlog_filter(id, params.get("tenant")).waits_for;
-                    Ok(())
-                }
-                "tenant" => params.get("waits-for").map(drop).ok_or("needs waits-for with its handler"),
-                _ => filter.list.set(name, value),
-            };
-            set.map_err(|problem| {
-                Failure::bad_request(format!("{name} {problem}. Change {value:?}, or clear the filter."))
-            })?;
+        for (name, value) in FIELDS.into_iter().filter_map(|name| Some((name, params.get(name)?))) {
+            let set = filter.set(name, value, params, signals, now);
             // Normalise the value, because links, select boxes and counts compare the stored form.
-            match (*name, &filter.list.event_type, filter.list.event_version) {
-                ("class", ..) => *value = stored_word(value),
-                ("event", Some(event), Some(version)) => *value = format!("{event}.v{version}"),
-                _ => {}
+            let stored = match (name, set, &filter.list.event_type, filter.list.event_version) {
+                ("class", Ok(()), ..) => stored_word(value),
+                ("event", Ok(()), Some(event), Some(version)) => format!("{event}.v{version}"),
+                _ => value.to_owned(),
+            };
+            filter.fields.push((name, stored));
+            if let Err(problem) = set {
+                let text = format!("{name} {problem}. Change {value:?}, or clear the filter.");
+                mistake.get_or_insert(Mistake { field: Some(name), text });
             }
         }
         filter.list.use_shown_errors();
-        Ok(filter)
+        (filter, mistake)
+    }
+
+    /// Adds a condition. The error completes a sentence that begins with its name.
+    fn set(
+        &mut self,
+        name: &str,
+        value: &str,
+        params: &Params,
+        signals: &Signals,
+        now: DateTime<Utc>,
+    ) -> Result<(), &'static str> {
+        let list = &mut self.list;
+        let handler = signals.handlers.iter().find(|handler| handler.name() == value || handler.id == value);
+        let handler_id = handler.map_or(value, |handler| &handler.id);
+        match name {
+            "dead-since" => list.dead_since = Some(parse_time(value, now).ok_or(TIME_HINT)?),
+            "deliveries" if value != "no" => return Err("must be no"),
+            "deliveries" => list.without_deliveries = true,
+            "cause" => list.errors.cause = Some(value.to_owned()),
+            "failed" if value != "yes" => return Err("must be yes"),
+            "failed" => list.failed = true,
+            "aggregate-id" if list.aggregate_id.is_some() => {
+                return Err("must be empty if aggregate has an id");
+            }
+            "aggregate-id" => list.aggregate_id = Some(value.to_owned()),
+            "handler" => {
+                list.handler_events = handler.map(|handler| handler.versions.clone()).unwrap_or_default();
+                list.set(name, handler_id)?;
+            }
+            "waits-for" => {
+                list.waits_for = signals.backlog_filter(handler_id, params.get("tenant")).waits_for;
+            }
+            "tenant" => params.get("waits-for").map(drop).ok_or("needs waits-for with its handler")?,
+            _ => list.set(name, value)?,
+        }
+        Ok(())
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&str> {

@@ -78,6 +78,9 @@ pub(crate) async fn admit(State(shared): State<Arc<Shared>>, mut request: Reques
         cached: shared.cached().await,
         shared,
     });
+    if let Err(failure) = cx.permit_headers(path, &cx.params) {
+        return (failure.status, failed(&cx, &failure)).into_response();
+    }
     request.extensions_mut().insert(cx.clone());
     let mut response = next.run(request).await;
     if !is_read {

@@ -25,11 +25,19 @@ pub(crate) struct Sample {
     pub(crate) lag: Duration,
     pub(crate) retrying: u64,
     pub(crate) dead: u64,
+    /// Whether all dead letters were counted.
+    pub(crate) has_all_dead: bool,
 }
 
 impl Sample {
-    fn counted<'a>(at: DateTime<Utc>, events: impl Iterator<Item = &'a EventSignals>) -> Self {
-        events.fold(Self { at, is_complete: true, ..Self::default() }, |mut sample, event| {
+    fn counted<'a>(signals: &Signals, events: impl Iterator<Item = &'a EventSignals>) -> Self {
+        let none = Self {
+            at: signals.at,
+            is_complete: true,
+            has_all_dead: signals.has_all_dead(),
+            ..Self::default()
+        };
+        events.fold(none, |mut sample, event| {
             let backlog = event.unfinished() - event.scheduled;
             sample.backlog += backlog;
             sample.held +=
@@ -42,18 +50,23 @@ impl Sample {
     pub(crate) fn of_all(signals: &Signals) -> Self {
         let retrying = signals.total(|event| event.retrying);
         let dead = signals.total(EventSignals::dead_letters);
-        Self { lag: signals.lag(), retrying, dead, ..Self::counted(signals.at, signals.events.iter()) }
+        Self { lag: signals.lag(), retrying, dead, ..Self::counted(signals, signals.events.iter()) }
     }
 
     pub(crate) fn of_handler(signals: &Signals, handler: &HandlerSignals) -> Self {
         // A row that several handlers share doesn't show which of them has failed.
         let failures = signals.failures.iter().filter(|failures| failures.handler == handler.id);
         let own: u64 = handler.deliveries.iter().map(|event| event.retrying).sum();
+        let counted = Self::counted(signals, handler.shared.iter().chain(&handler.deliveries));
+        // A pause postpones deliveries like a failure, and holds the whole backlog.
+        let (own, held) =
+            if signals.pause_of(handler).is_some() { (0, counted.backlog) } else { (own, counted.held) };
         Self {
             lag: signals.age(handler.ready_since()),
             retrying: own.max(failures.map(|failures| failures.events).sum()),
             dead: handler.dead_letters(),
-            ..Self::counted(signals.at, handler.shared.iter().chain(&handler.deliveries))
+            held,
+            ..counted
         }
     }
 }

@@ -119,10 +119,10 @@ fn header(cx: &Context, page: &Page<'_>) -> Markup {
                 }
             }
             form.search role="search" action={ (cx.base) "find" } {
-                input #find type="search" name="q" placeholder="Find id, name, key…" aria-label="Find id, message, name or key";
+                input #find type="search" name="q" placeholder="Find id, name, key…" aria-label="Find aggregate, id, message, name or key";
                 kbd aria-hidden="true" { "/" }
             }
-            (status(cx, page.is_live))
+            (status(cx, page))
             (time_switch(cx, if cx.preferences.is_local { "Local" } else { "UTC" }))
             a.operator href={ (cx.base) "settings" } title="Settings" {
                 (cx.operator.name())
@@ -138,8 +138,7 @@ fn badge(cx: &Context, tab: Tab) -> Markup {
     let signals = cx.cached.snapshot.as_ref().map(|snapshot| &snapshot.signals);
     let (id, class, n, is_complete) = match (tab, signals) {
         (Tab::Events, Some(signals)) => {
-            let n = signals.total(EventSignals::dead_letters);
-            ("n-events", "bad", n, n < u64::from(EventSignals::MAX_COUNTED))
+            ("n-events", "bad", signals.total(EventSignals::dead_letters), signals.has_all_dead())
         }
         (Tab::Blocked, Some(signals)) => {
             ("n-blocked", "waiting", signals.blocked.keys(), signals.blocked.is_complete)
@@ -153,11 +152,13 @@ fn badge(cx: &Context, tab: Tab) -> Markup {
     }
 }
 
-fn status(cx: &Context, is_live: bool) -> Markup {
+fn status(cx: &Context, page: &Page<'_>) -> Markup {
     html! {
         span #status data-live {
             @if cx.cached.failure.is_some() { span.dot {} "No data" }
-            @else if is_live { span.script { "Auto-refresh" } }
+            // The rows of a list stay in place.
+            @else if page.opened.is_some() { span.script { "Counts refresh" } }
+            @else if page.is_live { span.script { "Auto-refresh" } }
         }
     }
 }

@@ -27,13 +27,13 @@
 //! # Limits
 //!
 //! * Tenants are found among 50,000 failing rows. A tenant's backlog omits events that no relay has claimed yet.
-//! * Searches through finished events by correlation id, aggregate or key read 20,000 events at a time; "Older events"
-//!   continues.
+//! * A search that no index supports reads for three seconds, and then offers to continue.
 //! * A dead letter that was processed again on the command line appears as skipped.
 
 mod access;
 mod actions;
 mod assets;
+mod blocked;
 mod chart;
 mod console;
 mod context;
@@ -47,6 +47,7 @@ mod metrics;
 mod pages;
 mod params;
 mod parts;
+mod search;
 mod shared;
 mod text;
 mod trend;

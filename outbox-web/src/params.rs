@@ -65,14 +65,16 @@ impl Params {
 const IN_QUERY: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~').remove(b'/').remove(b':');
 
+/// Encodes the fields of a query string or a form.
+pub(crate) fn encoded<'a>(pairs: impl IntoIterator<Item = (&'a str, &'a str)>) -> String {
+    let pair = |(name, value)| {
+        format!("{}={}", utf8_percent_encode(name, IN_QUERY), utf8_percent_encode(value, IN_QUERY))
+    };
+    pairs.into_iter().map(pair).collect::<Vec<_>>().join("&")
+}
+
 /// Builds a relative link.
 pub(crate) fn link<'a>(path: &str, pairs: impl IntoIterator<Item = (&'a str, &'a str)>) -> String {
-    let mut link = path.to_owned();
-    for (index, (name, value)) in pairs.into_iter().enumerate() {
-        link.push(if index == 0 { '?' } else { '&' });
-        link.push_str(name);
-        link.push('=');
-        link.extend(utf8_percent_encode(value, IN_QUERY));
-    }
-    link
+    let query = encoded(pairs);
+    if query.is_empty() { path.to_owned() } else { format!("{path}?{query}") }
 }

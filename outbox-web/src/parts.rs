@@ -1,14 +1,15 @@
 //! Small pieces of HTML that many pages use.
 
 use crate::{
-    assets::icons::{ALERT, CHECK, CLOCK, CROSS, PLUG, icon},
+    assets::icons::{ALERT, CHECK, CLOCK, CROSS, PAUSE, PLUG, REPLAY, SKIP, icon},
     context::Context,
+    shared::Snapshot,
     text::{number, span},
 };
 use chrono::{DateTime, SecondsFormat, Utc};
 use maud::{Markup, html};
 use outbox_core::{
-    ErrorClass, Status,
+    ErrorClass, MessageId, Status,
     operate::{BlockCause, ListedRow, PauseEntry},
     spi::code_parts,
 };
@@ -101,12 +102,15 @@ pub(crate) fn class(class: &str) -> Markup {
 pub(crate) fn state(row: &ListedRow, now: DateTime<Utc>) -> Markup {
     let is_expired = row.lease_expires_at.is_some_and(|at| at <= now);
     let (tone, path, text) = match row.known_status() {
-        Some(Status::Dead) if row.resolved_at.is_some() => (Tone::Plain, CHECK, "Resolved"),
+        Some(Status::Dead) if row.resolved_at.is_some() => resolution(row),
         Some(Status::Dead) if row.replayed_as.is_some() => (Tone::Waiting, CLOCK, "Replayed"),
         Some(Status::Dead) => (Tone::Bad, ALERT, "Dead letter"),
         Some(Status::Dispatched) => (Tone::Good, CHECK, "Dispatched"),
         Some(Status::Claimed) if is_expired => (Tone::Warning, CROSS, "Lease expired"),
         Some(Status::Claimed) => (Tone::Waiting, CLOCK, "Claimed"),
+        Some(Status::Pending) if row.available_at > now && has_class(row, ErrorClass::Paused) => {
+            (Tone::Warning, PAUSE, "Paused")
+        }
         Some(Status::Pending) if row.available_at > now && row.error_class.is_some() => {
             (Tone::Warning, CLOCK, "Retrying")
         }
@@ -116,6 +120,29 @@ pub(crate) fn state(row: &ListedRow, now: DateTime<Utc>) -> Markup {
         _ => return badge(Tone::Plain, None, &row.status),
     };
     badge(tone, Some(path), text)
+}
+
+/// Renders the state of a row like [`state`], and also shows a pause that no relay has written into the row.
+pub(crate) fn current_state(row: &ListedRow, snapshot: &Snapshot) -> Markup {
+    match snapshot.pause_of(row) {
+        Some(_) => badge(Tone::Warning, Some(PAUSE), "Paused"),
+        None => state(row, snapshot.now()),
+    }
+}
+
+fn has_class(row: &ListedRow, class: ErrorClass) -> bool {
+    row.error_class.as_deref() == Some(class.as_str())
+}
+
+/// Returns the tone, icon and text of the badge for how a dead letter was resolved.
+fn resolution(row: &ListedRow) -> (Tone, &'static str, &'static str) {
+    if has_class(row, ErrorClass::TooLate) {
+        (Tone::Plain, CLOCK, "Too late")
+    } else if row.replayed_as.is_none() && row.operated_by.is_some() {
+        (Tone::Plain, SKIP, "Skipped")
+    } else {
+        (Tone::Plain, REPLAY, "Replayed")
+    }
 }
 
 /// Renders the cause of a blocked key as a badge.
@@ -183,6 +210,14 @@ pub(crate) fn hidden<'a>(pairs: impl IntoIterator<Item = (&'a str, &'a str)>) ->
     html! {
         @for (name, value) in pairs { input type="hidden" name=(name) value=(value); }
     }
+}
+
+/// The name of the field that identifies a rendered form.
+pub(crate) const SUBMISSION_FIELD: &str = "submission";
+
+/// Renders the hidden field that makes the form of an action run only once.
+pub(crate) fn submission() -> Markup {
+    hidden([(SUBMISSION_FIELD, &*MessageId::new().to_string())])
 }
 
 /// Renders the input for an action's reason, with `problem` as its validation error.

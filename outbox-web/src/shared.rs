@@ -8,10 +8,10 @@ use crate::{
 };
 use chrono::{DateTime, TimeDelta, Utc};
 use outbox_core::{
-    MessageId, OutboxTools,
+    MessageId, OutboxTools, Status,
     operate::{
         BlockedKey, EventSignals, HandlerSignals, ListFilter, ListPage, ListRequest, ListedRow, Pause,
-        Signals,
+        PauseEntry, Signals,
     },
     spi::search,
 };
@@ -119,7 +119,39 @@ impl Snapshot {
 
     /// Whether all dead letters were counted.
     pub(crate) fn has_all_dead(&self) -> bool {
-        self.signals.total(EventSignals::dead_letters) < u64::from(EventSignals::MAX_COUNTED)
+        self.signals.has_all_dead()
+    }
+
+    /// Whether `keys` has all blocked keys, with exact counts.
+    pub(crate) fn has_all_keys(&self) -> bool {
+        self.signals.blocked.is_complete && self.keys.len() < MAX_BLOCKED_KEYS as usize
+    }
+
+    /// Returns the title for the rows that were postponed. A pause of a handler or a header postpones rows like a failure.
+    pub(crate) fn retrying_title(&self) -> &'static str {
+        let postpones = |entry: &PauseEntry| matches!(entry.pause, Pause::Handler(_) | Pause::Header(_));
+        if self.signals.pauses.iter().any(postpones) { "Retrying or paused" } else { "Retrying" }
+    }
+
+    /// Returns the pause that a pending row waits for, unless a handler that isn't paused can still get the row.
+    pub(crate) fn pause_of(&self, row: &ListedRow) -> Option<&PauseEntry> {
+        let Signals { pauses, handlers, .. } = &self.signals;
+        if pauses.is_empty() || row.known_status() != Some(Status::Pending) {
+            return None;
+        }
+        let applies = |entry: &&PauseEntry| match &entry.pause {
+            Pause::All => true,
+            Pause::Event(name) => *name == row.event_type,
+            _ => false,
+        };
+        let progress = row.progress();
+        let waits = |handler: &&HandlerSignals| match &row.handler {
+            Some(own) => *own == handler.id,
+            None => handler.events.contains(&row.event_type) && !progress.contains_key(&handler.id),
+        };
+        let of_handlers: Option<Vec<_>> =
+            handlers.iter().filter(waits).map(|own| self.signals.pause_of(own)).collect();
+        pauses.iter().find(applies).or_else(|| of_handlers?.pop())
     }
 
     /// Returns the current id of the handler with this stored id. The two differ after a rename.
@@ -186,12 +218,15 @@ impl Shared {
 
     /// Lists a page of events, with the console's concurrency limit and timeout.
     pub(crate) async fn list(&self, request: &ListRequest<'_>) -> Result<ListPage, Failure> {
-        let ListRequest { filter, newest_first, after, limit, max_read, contents, now } = *request;
+        let ListRequest { filter, newest_first, after, limit, max_read, contents, headers, now } = *request;
         let filter = filter.clone();
         self.query(|store| async move {
             let filter = &filter;
-            search(&*store, &ListRequest { filter, newest_first, after, limit, max_read, contents, now })
-                .await
+            search(
+                &*store,
+                &ListRequest { filter, newest_first, after, limit, max_read, contents, headers, now },
+            )
+            .await
         })
         .await
     }
@@ -260,7 +295,8 @@ impl Shared {
         // error.
         drop(self.store.clock().await);
         let started = Instant::now();
-        let signals = self.store.signals().await?;
+        let mut signals = self.store.signals().await?;
+        signals.subtract_finished(&*self.store).await?;
         self.history.record(&signals);
         let mut keys = match signals.blocked.keys() {
             0 => Vec::new(),

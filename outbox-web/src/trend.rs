@@ -107,7 +107,7 @@ impl Trend {
         let backlog = format!("The backlog of {}", counted(now.backlog, now.is_complete, "event"));
         match self {
             Self::Empty if now.dead > 0 => {
-                format!("There is no backlog, but {}.", plural(now.dead, "dead letter"))
+                format!("There is no backlog, but {}.", counted(now.dead, now.has_all_dead, "dead letter"))
             }
             Self::BecomesDeadLetters => {
                 format!("{backlog} shrinks, but mostly because its events become dead letters.")
@@ -173,6 +173,7 @@ mod tests {
             backlog,
             held: backlog,
             dead,
+            has_all_dead: true,
             is_complete: true,
             ..Sample::default()
         };

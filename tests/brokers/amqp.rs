@@ -182,7 +182,7 @@ async fn any_body_ends_as_an_event_or_a_dead_letter() {
             bodies.iter().map(|body| json!({ "encoded": ([&*typed, body].concat()) })).collect();
         send::<AmqpBroker>(name, &[messages, vec![moved, event(3)]].concat()).await;
         let service = Service::default();
-        service.run_until(client().subscribe(name), 3).await;
+        service.consumer(client().subscribe(name)).accept_repeats().run(service.until(3)).await.unwrap();
         let mut numbers = service.numbers();
         numbers.sort_unstable();
         let dead: Vec<_> =

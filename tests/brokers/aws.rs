@@ -8,6 +8,7 @@ use axum::http::{HeaderMap, StatusCode};
 use outbox_aws::{EventBridge, Sns, Sqs};
 use outbox_core::{
     Envelope, OutboxEvent, Relay, Router, Status,
+    consume::{InboundStore, Jump},
     publish::{Outgoing, Publication, PublishError, Publisher},
     testing::MemoryStore,
 };
@@ -275,4 +276,37 @@ async fn raw_delivery_carries_more_headers_than_attributes_and_a_key_that_is_no_
     let received = service.context(1);
     assert_eq!(received.ordering_key(), event.ordering_key.as_deref());
     assert!(event.headers.keys().all(|name| received.header(name) == Some("1")));
+}
+
+/// Moto reports the default retention of four days.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_absence_longer_than_the_retention_is_reported_once() {
+    with_destination::<SnsBroker>("aws::retention", async |_, destination| {
+        let (queue, source) = (fifo(destination), || SnsBroker::source(&SnsBroker::url(), destination));
+        let days_ago = |days| (chrono::Utc::now() - chrono::Days::new(days)).timestamp().cast_unsigned();
+        let mut number = 0;
+        for (days, accepts_loss, expected) in
+            [(Some(5), false, 1), (Some(5), true, 0), (Some(3), false, 0), (None, false, 0)]
+        {
+            let stored = days.map(|days| ("received-until".to_owned(), days_ago(days)));
+            let service = Service::at(&queue, stored.into_iter().collect()).await;
+            for _ in 0..2 {
+                number += 1;
+                publish(
+                    publication(SnsBroker::publisher(&SnsBroker::url()), destination),
+                    &[numbered(number)],
+                )
+                .await;
+                service.run_until(if accepts_loss { source().accept_loss() } else { source() }, number).await;
+            }
+            let reports =
+                service.store.rows().into_iter().filter(|row| row.envelope.event_name() == Jump::MISSED);
+            let errors: Vec<_> = reports.map(|row| row.last_error.unwrap().1).collect();
+            assert_eq!(errors.len(), expected, "{days:?}");
+            assert!(errors.iter().all(|error| error.contains("may have deleted")), "{errors:?}");
+            let until = service.store.positions(&queue).await.unwrap()["received-until"];
+            assert!(accepts_loss || until > days_ago(1), "{days:?}");
+        }
+    })
+    .await;
 }

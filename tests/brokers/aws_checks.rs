@@ -31,7 +31,7 @@ const SILENCE: &str = "no answer";
 #[derive(Clone)]
 struct Account {
     url: String,
-    /// By operation, or by operation and page. `!CODE TEXT` is an error.
+    /// By operation, or by operation and page or rule. `!CODE TEXT` is an error.
     answers: Arc<Mutex<BTreeMap<String, String>>>,
 }
 
@@ -75,7 +75,9 @@ impl Account {
 
     fn answer_json(&self, operation: &str, body: &str) -> (StatusCode, String) {
         let request: Value = serde_json::from_str(body).unwrap();
-        let answer = self.answer(operation, request["NextToken"].as_str()).unwrap_or_else(|| {
+        let of_rule = request["Rule"].as_str().and_then(|rule| self.answer(operation, Some(rule)));
+        let answer = of_rule.or_else(|| self.answer(operation, request["NextToken"].as_str()));
+        let answer = answer.unwrap_or_else(|| {
             let sent = |entry: &Value| json!({ "Id": entry["Id"], "EventId": "1", "MessageId": "1" });
             let all: Vec<_> = request["Entries"].as_array().unwrap().iter().map(sent).collect();
             json!({ "Entries": all, "Successful": all, "Failed": [] }).to_string()
@@ -193,11 +195,14 @@ async fn a_topic_gets_events_only_if_it_may_have_a_subscription() {
         (&[(get, &none), (list, &first), ("ListSubscriptionsByTopic2", &second)], "starts"),
         (&[(get, &archived), (list, &pending)], "starts"),
         (&[(list, "!AuthorizationError no")], "starts"),
-        (&[(get, "!AuthorizationError no"), (list, "!AuthorizationError no")], "starts"),
+        (&[(get, "!AuthorizationError no"), (list, "!AuthorizationError no")], "it can't be checked"),
+        (&[(get, "!AuthorizationError no")], "starts"),
     ] {
         let account = Account::with(answers).await;
-        has_verdict(account.topics(), &topic(), expected).await;
-        has_verdict(account.topics().accept_loss(), &topic(), "starts").await;
+        for topic in [topic(), arn("sns", "orders.fifo")] {
+            has_verdict(account.topics(), &topic, expected).await;
+            has_verdict(account.topics().accept_loss(), &topic, "starts").await;
+        }
     }
 }
 
@@ -213,7 +218,7 @@ async fn a_bus_gets_events_only_if_a_rule_can_pass_them_on() {
         (&[("ListTargetsByRule", r#"{"Targets": []}"#)], "\"orders\" has no target"),
         (&[("DescribeEventBus", THROTTLED), ("ListRules", &disabled)], "is disabled"),
         (&[("ListRules", &first), ("ListRules2", &second)], "starts"),
-        (&[("ListTargetsByRule", DENIED)], "starts"),
+        (&[("ListTargetsByRule", DENIED)], "allow `events:ListTargetsByRule`"),
         (&[("DescribeEventBus", DENIED)], "starts"),
     ] {
         let account = Account::with(answers).await;
@@ -222,11 +227,21 @@ async fn a_bus_gets_events_only_if_a_rule_can_pass_them_on() {
     }
 }
 
+#[tokio::test]
+async fn one_visible_target_is_enough_and_its_rule_is_checked_first_next_time() {
+    let rules = r#"{"Rules": [{"Name": "Other", "State": "ENABLED"}, {"Name": "Own", "State": "ENABLED"}]}"#;
+    let account = Account::with(&[("ListRules", rules), ("ListTargetsByRuleOther", DENIED)]).await;
+    let (buses, names) = (account.buses(), ["bus".to_owned()]);
+    assert_eq!(buses.check(&names).await.unwrap(), []);
+    account.set(&[("ListTargetsByRuleOwn", r#"{"Targets": []}"#)]);
+    assert!(buses.check(&names).await.unwrap()[0].problem.contains("\"Own\" has no target"));
+}
+
 const CHECKS: [&str; 5] =
     ["DescribeEventBus", "ListRules", "GetTopicAttributes", "ListSubscriptionsByTopic", "GetQueueAttributes"];
 
 #[outbox_tests::test]
-async fn events_are_published_while_only_the_checks_are_throttled() {
+async fn a_throttled_first_check_delays_only_events_that_could_be_lost() {
     async fn all_pass(publisher: impl Publisher, destination: &str) {
         let (log, _guard) = Log::start(tracing::Level::WARN);
         let store = drain(publication(publisher, destination), &placed_many(20)).await;
@@ -236,10 +251,12 @@ async fn events_are_published_while_only_the_checks_are_throttled() {
     let account = Account::with(&CHECKS.map(|check| (check, THROTTLED))).await;
     // Only SQS reports by itself that a message goes nowhere.
     assert_eq!(published(account.queues(), "queue").await, 5);
-    assert!(matches!(account.buses().check(&["bus".into()]).await, Err(PublishError::Unavailable(_))));
-    assert!(matches!(account.topics().check(&[topic()]).await, Err(PublishError::Unavailable(_))));
-    all_pass(account.buses(), "bus").await;
-    all_pass(account.topics(), &topic()).await;
+    let (buses, topics) = (account.buses(), account.topics());
+    for _ in 0..5 {
+        assert_eq!(published(buses.clone(), "bus").await + published(topics.clone(), &topic()).await, 0);
+    }
+    all_pass(buses.accept_loss(), "bus").await;
+    all_pass(topics.accept_loss(), &topic()).await;
     all_pass(account.queues(), "queue").await;
 }
 

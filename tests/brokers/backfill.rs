@@ -29,6 +29,6 @@ async fn a_mirror_behind_nats_equals_the_table_despite_requests_kills_and_a_free
         let publication = Publication::new("broker.bank", nats()).events("bank.*").to(&stream);
         bank::options().router(|router| router.publish(publication))
     };
-    replicas::run_seed(database, 0, publisher).await;
+    replicas::run_seed(database, 0, "broker.bank", publisher).await;
     consumer.shutdown().await.unwrap();
 }

@@ -1,10 +1,10 @@
-//! Debezium publishes the outbox table, with the configuration in `docs/debezium.md`.
+//! Debezium publishes the outbox table with the configuration in `docs/debezium.md`, and other tables with its defaults.
 
 use super::brokers::kafka::KafkaBroker;
 use outbox_core::{
     Envelope, HandlerError, MessageContext, MessageId, OutboxEvent, OutboxOperator, OutboxRow, Relay, Router,
-    Status,
-    consume::{Consumer, Positions, Received, Source},
+    State, Status,
+    consume::{Consumer, FormatError, InboundStore, PositionChange, Positions, Received, Source},
     operate::PublishAgain,
     publish::Publication,
     testing::{Inspect, MemoryStore, TestRelay},
@@ -232,4 +232,94 @@ async fn debezium_publishes_the_outbox_with_the_configuration_of_the_docs() {
     for topic in [topic, format!("__debezium-heartbeat.{topics}")] {
         broker.delete(&topic).await;
     }
+}
+
+/// Starts a connector with Debezium's defaults, except for `settings`.
+fn start_with_defaults(postgres: &OwnServer, topics: &str, settings: &str) -> OwnServer {
+    let url = Url::parse(&postgres.url).unwrap();
+    let connector = format!(
+        "name=crm\nconnector.class=io.debezium.connector.postgresql.PostgresConnector\nplugin.name=pgoutput
+        database.hostname=127.0.0.1\ndatabase.port={}\ndatabase.dbname=postgres\ndatabase.user=postgres\ndatabase.password={}
+        topic.prefix={topics}\ntopic.creation.default.partitions=1\ntopic.creation.default.replication.factor=1\n{settings}",
+        url.port().unwrap(),
+        url.password().unwrap_or_default()
+    );
+    OwnServer::start_with("debezium", vec![("CONNECTOR", connector)])
+}
+
+#[derive(Serialize, Deserialize, JsonSchema, OutboxEvent)]
+#[outbox(name = "crm.row-changed", version = 1, ordering = none)]
+struct RowChanged {
+    after: Option<OrderNumbered>,
+}
+
+/// Lets a consumer handle the first messages of each topic, twice, and returns the numbers in the handled events.
+async fn handled_numbers(
+    topics: &[(String, usize)],
+    reader: fn(&Received) -> Result<Option<Envelope>, FormatError>,
+) -> Vec<Option<u32>> {
+    let (store, numbers) = (MemoryStore::default(), Arc::<Mutex<Vec<Option<u32>>>>::default());
+    for (topic, count) in topics {
+        let messages = receive(topic, *count).await;
+        let events: Vec<_> = messages.iter().filter_map(|message| reader(message).unwrap()).collect();
+        for _ in 0..2 {
+            store.store_received(topic, &events, &PositionChange::default()).await.unwrap();
+        }
+    }
+    let record = async |event: RowChanged, State(numbers): State<Arc<Mutex<Vec<Option<u32>>>>>| {
+        numbers.lock().unwrap().push(event.after.map(|row| row.number));
+        Ok::<(), HandlerError>(())
+    };
+    let router = Router::builder().state(numbers.clone()).on("tests.record", record).build().unwrap();
+    TestRelay::new(store, router).drain().await.assert_all_dispatched();
+    let mut numbers = numbers.lock().unwrap().clone();
+    numbers.sort_unstable();
+    numbers
+}
+
+/// One id stands for all rows of the snapshot, for those of a `COPY`, and for both events of a changed key.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_change_from_the_cloud_events_converter_is_handled_with_its_values() {
+    let postgres = OwnServer::start("postgres");
+    let db = connect(&postgres.url, 1).await;
+    let tables = "CREATE TABLE customers (number int PRIMARY KEY); INSERT INTO customers SELECT generate_series(1, 24);
+        CREATE TABLE visits (number int); INSERT INTO visits VALUES (1), (1)";
+    db.execute_unprepared(tables).await.unwrap();
+    let topics = format!("{}_{}", unique_name("debezium::converter"), fastrand::u32(..));
+    let converter = "value.converter=io.debezium.converters.CloudEventsConverter";
+    let _debezium = start_with_defaults(&postgres, &topics, converter);
+    until("Debezium reads the log", || async {
+        count(&db, "pg_stat_replication WHERE state = 'streaming'").await.unwrap() == 1
+    })
+    .await;
+    db.execute_unprepared("COPY customers FROM PROGRAM 'seq 25 27'").await.unwrap();
+    db.execute_unprepared("UPDATE customers SET number = 28 WHERE number = 1").await.unwrap();
+    let reader = |message: &Received| {
+        if message.is_tombstone() {
+            return Ok(None);
+        }
+        let mut event = message.event()?;
+        event.event_type = RowChanged::EVENT_TYPE.into();
+        Ok(Some(event))
+    };
+    let topics = [(format!("{topics}.public.customers"), 30), (format!("{topics}.public.visits"), 2)];
+    let expected: Vec<_> = [None, Some(1), Some(1)].into_iter().chain((1..=28).map(Some)).collect();
+    assert_eq!(handled_numbers(&topics, reader).await, expected);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_payload_from_the_outbox_router_is_read_without_schemas() {
+    let postgres = OwnServer::start("postgres");
+    let table = r#"CREATE TABLE events (id uuid PRIMARY KEY, aggregatetype text, aggregateid text, payload jsonb);
+        INSERT INTO events VALUES (gen_random_uuid(), 'customer', '7', '{"after": {"number": 7}}')"#;
+    connect(&postgres.url, 1).await.execute_unprepared(table).await.unwrap();
+    let topic = format!("{}_{}", unique_name("debezium::router"), fastrand::u32(..));
+    let settings = format!(
+        "transforms=outbox\ntransforms.outbox.type=io.debezium.transforms.outbox.EventRouter
+        transforms.outbox.route.topic.replacement={topic}
+        value.converter=org.apache.kafka.connect.json.JsonConverter\nvalue.converter.schemas.enable=false"
+    );
+    let _debezium = start_with_defaults(&postgres, &topic, &settings);
+    let reader = |message: &Received| message.as_event(&RowChanged::NAME).map(Some);
+    assert_eq!(handled_numbers(&[(topic, 1)], reader).await, [Some(7)]);
 }

@@ -140,11 +140,13 @@ fn source(topic: &str) -> outbox_kafka::Subscription {
 }
 
 /// Sets the offsets of a group, as an operator does.
-fn tool(group: &str) -> BaseConsumer {
-    ClientConfig::new().set("bootstrap.servers", KafkaBroker::url()).set("group.id", group).create().unwrap()
+pub(crate) fn tool(group: &str) -> BaseConsumer {
+    let mut config = ClientConfig::new();
+    config.set("bootstrap.servers", KafkaBroker::url()).set("enable.auto.commit", "false");
+    config.set("group.id", group).create().unwrap()
 }
 
-fn offset(topic: &str, offset: i64) -> TopicPartitionList {
+pub(crate) fn offset(topic: &str, offset: i64) -> TopicPartitionList {
     let mut list = TopicPartitionList::new();
     list.add_partition_offset(topic, 0, Offset::Offset(offset)).unwrap();
     list

@@ -1,6 +1,7 @@
 //! Encrypted connections and logins, each with a server of its own.
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
+use outbox_amqp::Amqp;
 use outbox_core::{
     consume::{Positions, Source},
     publish::Publisher,
@@ -9,11 +10,13 @@ use outbox_kafka::{Kafka, Token};
 use outbox_nats::{ConnectOptions, Nats};
 use outbox_rabbitmq::RabbitMq;
 use outbox_tests::{
+    log::Log,
     own_server::{OwnServer, free_port},
     receiving::{Service, numbered, publication, publish},
     wait::until,
 };
 use serde_json::json;
+use tracing::Level;
 
 async fn an_event_passes(publisher: impl Publisher, source: impl Source, number: u32) {
     let service = Service::default();
@@ -27,13 +30,27 @@ async fn is_refused(publisher: impl Publisher, reason: &str) {
     assert!(error.contains(reason) && !error.contains("s3cret"), "{error}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn is_unchecked(publisher: impl Publisher, permission: &str) {
+    let problem = publisher.check(&["orders".into()]).await.unwrap()[0].to_string();
+    assert!(problem.contains(permission) && problem.contains(".accept_loss("), "{problem}");
+}
+
+/// Asserts that the clients have logged something, but no password.
+fn assert_no_password(log: &Log, client: &str) {
+    let text = log.text();
+    assert!(text.contains(client));
+    assert_eq!(text.lines().find(|line| line.contains("s3cret")), None);
+}
+
+#[outbox_tests::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nats_accepts_tls_and_the_login_in_its_address() {
+    let log = Log::of_all_threads_from(Level::TRACE);
     let settings = r#"
         tls { cert_file: "{tls}/certificate.pem", key_file: "{tls}/key.pem", timeout: 30 }
         authorization { timeout: 30, users: [
             { user: shop, password: "s3cret@/," }
             { user: sender, password: s3cret, permissions: { publish: orders } }
+            { user: finder, password: s3cret, permissions: { publish: "$JS.API.STREAM.NAMES" } }
         ] }"#;
     let mut server = OwnServer::start_with("nats", vec![("OWN_SETTINGS", settings.into())]);
     let (url, authority) = (server.url.clone(), server.tls_file("authority.pem"));
@@ -43,8 +60,10 @@ async fn nats_accepts_tls_and_the_login_in_its_address() {
     };
     let shop = login("shop:s3cret%40%2F%2C").declare();
     an_event_passes(shop.clone(), shop.subscribe("mail", "orders"), 1).await;
-    // It may not check the stream.
-    an_event_passes(login("sender:s3cret"), shop.subscribe("mail", "orders"), 2).await;
+    // These may not check the stream.
+    is_unchecked(login("sender:s3cret"), "$JS.API.STREAM.NAMES").await;
+    is_unchecked(login("finder:s3cret").accept_loss("other"), "$JS.API.STREAM.INFO.orders").await;
+    an_event_passes(login("sender:s3cret").accept_loss("orders"), shop.subscribe("mail", "orders"), 2).await;
     let error =
         login("sender:s3cret").subscribe("mail", "orders").connect(&Positions::new()).await.unwrap_err();
     assert!(error.to_string().contains("may not publish to $JS.API.STREAM.INFO"), "{error}");
@@ -56,10 +75,13 @@ async fn nats_accepts_tls_and_the_login_in_its_address() {
     server.restart();
     let nats = Nats::new(&url.replace("//", "//s3cret@")).unwrap();
     an_event_passes(nats.clone(), nats.subscribe("mail", "orders"), 3).await;
+    tracing::info!("{nats:?} {:?}", nats.subscribe("mail", "orders"));
+    assert_no_password(&log, "async_nats");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[outbox_tests::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rabbitmq_accepts_tls_with_a_private_authority_and_a_client_certificate() {
+    let log = Log::of_all_threads_from(Level::TRACE);
     let port = free_port().to_string();
     let settings = "listeners.ssl.1 = {host}:PORT
 ssl_options.cacertfile = {tls}/authority.pem
@@ -86,8 +108,15 @@ ssl_options.fail_if_no_peer_cert = true";
     {
         let error = rabbitmq.subscribe("mail").connect(&Positions::new()).await.unwrap_err().to_string();
         assert!(error.contains(reason), "{error}");
+        tracing::info!("{rabbitmq:?} {:?}", rabbitmq.subscribe("mail"));
         is_refused(rabbitmq, reason).await;
     }
+    // The client of AMQP 1.0 sends its login too.
+    let amqp =
+        Amqp::rabbitmq(&format!("amqp://outbox:s3cret@{}", server.url.rsplit(['@', '/']).next().unwrap()));
+    let amqp = amqp.unwrap();
+    tracing::info!("{amqp:?} {:?} {:?}", amqp.subscribe("mail"), amqp.check(&["orders".into()]).await);
+    assert_no_password(&log, "lapin");
 }
 
 /// A JSON Web Token without a signature, which a Kafka without an identity provider accepts.
@@ -100,8 +129,9 @@ fn token(scope: &str) -> Token {
     )
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[outbox_tests::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kafka_accepts_tls_with_scram_and_with_tokens() {
+    let log = Log::of_all_threads_from(Level::TRACE);
     let port = free_port().to_string();
     let settings = r#"
         controller.quorum.voters=1@127.0.0.1:VOTER
@@ -128,6 +158,7 @@ async fn kafka_accepts_tls_with_scram_and_with_tokens() {
             ("sasl.mechanism", "SCRAM-SHA-512"),
             ("sasl.username", "shop"),
             ("sasl.password", password),
+            ("debug", "conf,security"),
         ];
         Kafka::with_settings(&url, &[&login, more].concat()).unwrap()
     };
@@ -139,7 +170,7 @@ async fn kafka_accepts_tls_with_scram_and_with_tokens() {
     an_event_passes(kafka.clone(), kafka.subscribe("mail", ["orders"]), 1).await;
 
     let with_scope = |scope| Kafka::with_tokens(&url, &trusted, move || Ok(token(scope))).unwrap();
-    an_event_passes(with_scope("orders"), with_scope("orders").subscribe("mail", ["orders"]), 2).await;
+    an_event_passes(with_scope("orders"), with_scope("orders").subscribe("audit", ["orders"]), 2).await;
     let mut source = with_scope("orders").subscribe("counter", ["orders"]);
     source.connect(&Positions::new()).await.unwrap();
     assert_eq!((source.receive(1).await.unwrap().len(), source.behind().await.unwrap()), (1, 1));
@@ -150,4 +181,6 @@ async fn kafka_accepts_tls_with_scram_and_with_tokens() {
         is_refused(with_scope("other"), "insufficient_scope"),
         is_refused(Kafka::with_tokens(&url, &trusted, || Err("no provider".into())).unwrap(), "no provider"),
     );
+    tracing::info!("{kafka:?} {:?}", kafka.subscribe("mail", ["orders"]));
+    assert_no_password(&log, "librdkafka");
 }

@@ -38,6 +38,16 @@ async fn the_clients_of_brokers_show_no_password() {
     }
 }
 
+/// The client would log what it takes for a host, a port or a path.
+#[test]
+fn nats_refuses_an_address_whose_login_has_no_clear_end() {
+    for list in ["nats://ann:7654/hunter@host", "nats://ann:7654,hunter@host", "nats://ann:a@b?hunter@host"] {
+        assert!(Nats::new(list).unwrap_err().to_string().contains("percent-encode"), "{list}");
+    }
+    let nats = Nats::new("ann:hunter@a, tls://ann:hunter@[::1]:4223/?token=hunter").unwrap();
+    assert_eq!(format!("{nats:?}"), r#"Nats { servers: "a:4222, ::1:4223", .. }"#);
+}
+
 #[test]
 fn webhooks_show_no_password() {
     let secret = Secret::generate().unwrap().expose();

@@ -162,7 +162,7 @@ async fn duplicates_and_events_without_a_handler_are_counted() {
     let messages = messages.map(|(id, event, op)| {
         json!({ "headers": [["id", id], ["eventType", format!("depot.{event}")]], "body": json!({ "op": op }).to_string() })
     });
-    let expected = [r#"{"op":"a"}"#, r#"{"op":"e"}"#];
+    let expected = [r#"{"op":"a"}"#, r#"{"op":"d"}"#, r#"{"op":"e"}"#];
     let metrics =
         assert_rows::<KafkaBroker>("counted", &messages, |message| message.event().map(Some), &expected)
             .await;

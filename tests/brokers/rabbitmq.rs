@@ -212,11 +212,21 @@ async fn a_queue_that_loses_messages_is_refused_unless_it_is_accepted() {
     let (broker, name) = exchange("publish::rabbitmq::settings", &[]).await;
     // The server cuts off its answers about this one, so its settings can't be read.
     let long = format!("{name:_<170}");
+    let limited = |limit: i32| json!({ "x-queue-type": "quorum", "x-delivery-limit": limit });
+    // RabbitMQ 4 has a default limit.
+    let default_limit = (!RabbitMqBroker::version().await.starts_with("3.")).then_some("20 redeliveries");
     let cases = [
+        (&name, limited(20), Some("no policy can raise it. Policies are invisible")),
+        (&name, limited(100), Some("`x-delivery-limit`")),
+        (&name, limited(10_000), None),
+        (
+            &name,
+            json!({ "x-queue-type": "quorum", "x-delivery-limit": 20, "x-dead-letter-exchange": "dead" }),
+            None,
+        ),
         (&name, json!({ "x-queue-type": "stream", "x-max-age": "7D" }), Some("`stream`")),
-        (&long, json!({ "x-queue-type": "stream" }), Some("`stream`")),
+        (&long, json!({ "x-queue-type": "stream" }), default_limit.or(Some("`stream`"))),
         (&name, json!({ "auto_delete": true }), Some("`auto_delete`")),
-        (&name, json!({ "x-queue-type": "quorum", "x-delivery-limit": 2 }), Some("`x-delivery-limit`")),
         (&name, json!({ "durable": false }), Some("`durable`")),
         (&name, json!({ "x-expires": 600_000 }), Some("`x-expires`")),
         (&name, json!({ "x-message-ttl": 600_000 }), Some("`x-message-ttl`")),
@@ -224,8 +234,8 @@ async fn a_queue_that_loses_messages_is_refused_unless_it_is_accepted() {
         (&name, json!({ "x-max-length-bytes": 999, "x-max-priority": 3 }), Some("`x-overflow`")),
         (&name, json!({ "x-max-length": 9, "x-overflow": "reject-publish" }), None),
         (&name, json!({ "x-message-ttl": 600_000, "x-dead-letter-exchange": "dead" }), None),
-        (&name, json!({ "x-queue-type": "quorum", "x-single-active-consumer": true }), None),
-        (&long, json!({}), None),
+        (&name, json!({ "x-queue-type": "quorum", "x-single-active-consumer": true }), default_limit),
+        (&long, json!({}), default_limit),
     ];
     for (queue, settings, problem) in cases {
         let mut options = QueueDeclareOptions { durable: true, ..Default::default() };
@@ -306,4 +316,38 @@ async fn a_consumer_starts_during_a_disk_alarm() {
     let service = Service::default();
     service.run_until(rabbitmq.subscribe("alarm"), 4).await;
     assert_eq!(service.numbers(), [0, 1, 2, 3, 4]);
+}
+
+/// Otherwise a deploy would succeed, and receiving would stop when the old instance ends.
+#[tokio::test]
+async fn a_queue_is_refused_while_another_instance_receives() {
+    let (_, queue) =
+        exchange("publish::rabbitmq::standby", &[("x-delivery-limit", AMQPValue::LongInt(20))]).await;
+    let source = || RabbitMqBroker::source(&RabbitMqBroker::url(), &queue);
+    let mut active = source().accept_loss();
+    active.connect(&Positions::new()).await.unwrap();
+    let error = source().connect(&Positions::new()).await.unwrap_err();
+    assert!(matches!(error, SourceError::Rejected(_)), "{error}");
+    active.disconnect().await;
+}
+
+#[tokio::test]
+async fn an_instance_on_standby_checks_its_queue_again_only_when_it_takes_over() {
+    let (broker, queue) = exchange("publish::rabbitmq::takeover", &[]).await;
+    let [mut active, mut standby] = [(); 2].map(|()| RabbitMqBroker::source(&RabbitMqBroker::url(), &queue));
+    active.connect(&Positions::new()).await.unwrap();
+    assert!(matches!(standby.connect(&Positions::new()).await, Err(SourceError::Standby)));
+
+    // The new queue has no consumer, but the active instance still holds the lock.
+    broker.delete(&queue).await;
+    broker.create_with(&queue, &[("x-delivery-limit", AMQPValue::LongInt(20))]).await;
+    assert!(matches!(standby.connect(&Positions::new()).await, Err(SourceError::Standby)));
+    active.disconnect().await;
+    let error = loop {
+        match standby.connect(&Positions::new()).await.unwrap_err() {
+            SourceError::Standby => {}
+            error => break error.to_string(),
+        }
+    };
+    assert!(error.contains("`x-delivery-limit`"), "{error}");
 }

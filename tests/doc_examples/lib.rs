@@ -46,6 +46,7 @@ pages! {
     settings "docs/settings.md"
     shards "docs/shards.md"
     sqlx "docs/sqlx.md"
+    tenants "docs/tenants.md"
     testing "docs/testing.md"
     transactions "docs/transactions.md"
     upserts "docs/upserts.md"

@@ -166,7 +166,7 @@ async fn start_runs_consumers_whose_handlers_get_no_own_events() {
         StartOptions::new()
             .state_with(|store| AppState(store.database().clone()))
             .router(|router| router.publish(orders.to("orders")).on("billing.bill", use_all_states))
-            .consume(broker.subscribe("billing", "orders"), ["billing.*"])
+            .consume(broker.subscribe("billing", "orders"), ["billing.bill"])
     };
     let web = options().without_relay().start(&store).await.unwrap();
     store.save(async |tx| tx.append_envelope(placed(1))).await.unwrap();

@@ -2,7 +2,11 @@
 
 use crate::harness::Mongo;
 use futures_util::FutureExt;
-use std::{panic::AssertUnwindSafe, pin::Pin};
+use std::{panic::AssertUnwindSafe, pin::Pin, time::Duration};
+use tokio::time::timeout;
+
+/// The test runner's own limit would name no case.
+const CASE_TIMEOUT: Duration = Duration::from_mins(10);
 
 type Case = for<'a> fn(&'a Mongo) -> Pin<Box<dyn Future<Output = ()> + 'a>>;
 
@@ -18,7 +22,8 @@ async fn run_half(first: usize) {
     let (mut mongo, mut failed) = (Mongo::new().await, Vec::new());
     for (name, case) in CASES.iter().skip(first).step_by(2) {
         mongo = mongo.emptied().await;
-        if AssertUnwindSafe(case(&mongo)).catch_unwind().await.is_err() {
+        let result = timeout(CASE_TIMEOUT, AssertUnwindSafe(case(&mongo)).catch_unwind()).await;
+        if result.unwrap_or_else(|_| panic!("{name} hangs")).is_err() {
             failed.push(*name);
         }
     }

@@ -4,12 +4,20 @@ use crate::harness::{Mongo, save};
 use outbox_conformance::{
     BESIDE, at, claim,
     events::{OrderPlaced, OrderShipped, placed, placed_many, route},
-    mark, request,
+    mark, request, run_program,
 };
 use outbox_core::{
-    DueTime, ErrorClass, OutboxOperator,
-    operate::{HandlerState, ListFilter, ListRequest, Purge, PurgeTarget, StateFilter},
-    spi::{AttemptOutcome, ClaimRequest, FailedAttempt, RetryFailing, Transition, search},
+    DueTime, ErrorClass, EventName, OutboxOperator, OutboxTools,
+    doctor::DoctorOptions,
+    operate::{
+        CatchUp, Erase, HandlerState, ListFilter, ListRequest, Matches, Progress, Purge, PurgeTarget, Repair,
+        Repeat, StateFilter,
+    },
+    spi::{
+        AttemptOutcome, ClaimRequest, FailedAttempt, MAX_CANDIDATES, PurgeCursor, RetryFailing, Transition,
+        catch_up::{Job, Reached, Step},
+        search,
+    },
 };
 use outbox_mongodb::{OutboxStore, mongodb::bson::doc};
 use std::time::Duration;
@@ -131,6 +139,149 @@ async fn a_search_scans_the_dead_letters_once() {
     // Only the client can tell these causes apart.
     let found = scans(&|filter| filter.errors.cause = Some("no order".into())).await;
     assert_eq!(found, (vec![rows[2].id, rows[1].id, rows[0].id], vec![200, 400]));
+    mongo.drop().await;
+}
+
+#[tokio::test]
+async fn a_purge_reads_the_rows_that_it_keeps_only_once() {
+    let mongo = Mongo::new().await;
+    save(&mongo.store, &placed_many(ROWS + 3)).await.unwrap();
+    let (token, rows) = claim(&mongo, 1_000, at(0)).await;
+    let failed = FailedAttempt { handler: None, class: ErrorClass::Terminal, error: "no".into() };
+    let dead = Transition::Dead(AttemptOutcome::new(Progress::new(), vec![failed]));
+    mark(&mongo, token, &rows[3..], &dead, at(0)).await;
+    mark(&mongo, token, &rows[..3], &Transition::Dispatched, at(1)).await;
+    let mut cursors =
+        [(PurgeTarget::Dispatched, PurgeCursor::default()), (PurgeTarget::History, PurgeCursor::default())];
+    for expected in [2, 1, 0] {
+        let mut deleted = 0;
+        for (target, cursor) in &mut cursors {
+            let purge = Purge { target: *target, older_than: Duration::from_mins(1), limit: 2, now: at(600) };
+            deleted += mongo.store.purge_from(&purge, cursor).await.unwrap().rows;
+        }
+        assert_eq!(deleted, expected);
+        mongo.db.run_command(doc! { "profile": 2 }).await.unwrap();
+    }
+    assert_few_reads(&mongo, 8).await;
+    mongo.drop().await;
+}
+
+#[tokio::test]
+async fn an_erasure_uses_the_suggested_index() {
+    let mongo = Mongo::new().await;
+    let mut events = placed_many(ROWS);
+    events.push(placed(1).with_aggregate("customer", "7"));
+    save(&mongo.store, &events).await.unwrap();
+    let (token, rows) = claim(&mongo, 1_000, at(0)).await;
+    mark(&mongo, token, &rows, &Transition::Dispatched, at(0)).await;
+    let mut options = DoctorOptions::default();
+    options.large_table = 100;
+    let fix = mongo.store.examine(&options).await.unwrap().suggestions.remove(0).fix;
+    assert!(fix.contains(r#"createIndex({ aggregate_id: 1, _id: 1 }, { name: "aggregate" })"#), "{fix}");
+    let index = doc! { "key": { "aggregate_id": 1, "_id": 1 }, "name": "aggregate" };
+    mongo.db.run_command(doc! { "createIndexes": "outbox", "indexes": [index] }).await.unwrap();
+    assert_eq!(mongo.store.examine(&options).await.unwrap().suggestions, []);
+    mongo.db.run_command(doc! { "profile": 2 }).await.unwrap();
+    let mut request = Erase::new("customer", "7");
+    request.now = at(600);
+    assert_eq!(mongo.store.erase(&request).await.unwrap().events, 1);
+    assert_few_reads(&mongo, 5).await;
+    mongo.drop().await;
+}
+
+#[tokio::test]
+async fn the_signals_and_a_check_read_few_rows_that_wait() {
+    let mongo = Mongo::new().await;
+    let others: Vec<_> = (0..100).map(|n| EventName::stored(format!("other.event-{n}"), 1)).collect();
+    save(&mongo.store, &[placed(0).with_ordering_key("busy")]).await.unwrap();
+    assert_eq!(mongo.store.claim_ordered(&request(1, None), BESIDE).await.unwrap().rows.len(), 1);
+    let behind: Vec<_> = (0..ROWS).map(|n| placed(n).with_ordering_key("busy")).collect();
+    save(&mongo.store, &behind).await.unwrap();
+    let free = [placed(0).with_ordering_key("free")];
+    save(&mongo.store, &free).await.unwrap();
+    let due = mongo.store.find(free[0].message_id).await.unwrap().unwrap().turn_at;
+    mongo.db.run_command(doc! { "profile": 2 }).await.unwrap();
+    assert_eq!(mongo.store.signals_up_to(10).await.unwrap().events[0].ready_since, Some(due));
+    assert!(!mongo.store.may_have_due_rows(&others, None).await.unwrap());
+    assert_few_reads(&mongo, 5).await;
+    mongo.drop().await;
+}
+
+#[tokio::test]
+async fn a_catch_up_passes_over_old_rows() {
+    let mongo = Mongo::new().await;
+    run_program(&mongo.store, "shop", "mail.send").await;
+    // An event that was delivered late is followed by three pages of old ones, and by a new one.
+    for (rows, second) in [(1, 900), (1_000, 0), (1_000, 0), (1_000, 0), (1, 900)] {
+        save(&mongo.store, &placed_many(rows)).await.unwrap();
+        let (token, rows) = claim(&mongo, 1_000, at(second)).await;
+        mark(&mongo, token, &rows, &Transition::Dispatched, at(second)).await;
+    }
+    let mut request = CatchUp::new("mail.send", at(600).unwrap());
+    (request.repeat, request.dry_run) = (true, true);
+    mongo.db.run_command(doc! { "profile": 2 }).await.unwrap();
+    assert_eq!(mongo.store.catch_up(&request, "ann", None).await.unwrap().events, 2);
+    mongo.db.run_command(doc! { "profile": 0 }).await.unwrap();
+    let requests = mongo.all("system.profile", doc! {}).await;
+    let read: i32 = requests.iter().filter_map(|request| request.get_i32("docsExamined").ok()).sum();
+    assert!(read < 3_000, "{read}");
+    request.dry_run = false;
+    assert_eq!(mongo.store.catch_up(&request, "ann", None).await.unwrap().events, 2);
+    mongo.drop().await;
+}
+
+#[tokio::test]
+async fn a_catch_up_with_too_many_candidates_to_sort_fetches_few_old_rows() {
+    let mongo = Mongo::new().await;
+    let store = &mongo.store;
+    run_program(store, "shop", "mail.send").await;
+    // With pages of four rows, a step passes over 200 old ones. The first new event follows them directly.
+    for (rows, second) in [(200, 0), (1, 900), (700, 0), (9, 900), (30, 0)] {
+        save(store, &placed_many(rows)).await.unwrap();
+        let (token, rows) = claim(&mongo, 1_000, at(second)).await;
+        mark(&mongo, token, &rows, &Transition::Dispatched, at(second)).await;
+    }
+    for dry_run in [true, false] {
+        let job = Job::new("mail.send", at(600).unwrap(), "ann");
+        let mut step = Step::new(job, &store.control(None).await.unwrap(), None);
+        (step.rows, step.candidates, step.dry_run) = (4, Some(MAX_CANDIDATES), dry_run);
+        let mut steps = 0;
+        while step.reached == Reached::Row {
+            steps += 1;
+            assert!(steps <= 10, "too many steps for 235 pages, at the row {:?}", step.job.after);
+            store.catch_up_step(&mut step).await.unwrap();
+        }
+        assert_eq!((step.reached, step.job.events), (Reached::End, 10));
+    }
+    assert_eq!(mongo.count("outbox_deliveries", doc! {}).await, 10);
+    mongo.drop().await;
+}
+
+#[tokio::test]
+async fn a_repair_of_all_matches_scans_once_and_acts_on_batches() {
+    let mongo = Mongo::new().await;
+    save(&mongo.store, &placed_many(ROWS)).await.unwrap();
+    let (token, rows) = claim(&mongo, 1_000, None).await;
+    let failed = FailedAttempt { handler: None, class: ErrorClass::Timeout, error: "no".into() };
+    mark(&mongo, token, &rows, &Transition::Dead(AttemptOutcome::new([].into(), vec![failed])), None).await;
+    let mut filter = ListFilter::default();
+    (filter.state, filter.without_deliveries) = (StateFilter::Replayable, true);
+
+    mongo.db.run_command(doc! { "profile": 2 }).await.unwrap();
+    let replay = Repair::Replay { repeat: Repeat::AllCalls, by: "ann", reason: None };
+    let mut matches = Matches::new(&filter);
+    let mut replays = 0;
+    while let Some(batch) = matches.next(&mongo.store).await.unwrap() {
+        let reports = mongo.store.repair(replay, &batch.ids()).await.unwrap();
+        replays += reports.iter().filter(|report| report.result.is_ok()).count();
+    }
+    mongo.db.run_command(doc! { "profile": 0 }).await.unwrap();
+
+    assert_eq!(replays, rows.len());
+    let requests = mongo.all("system.profile", doc! { "ts": 1 }).await;
+    let commands = requests.iter().filter_map(|request| request.get_document("command").ok());
+    assert_eq!(commands.filter(|command| command.get_str("hint").ok() == Some("dead")).count(), 1);
+    assert!(requests.len() <= 50, "{} requests for three batches", requests.len());
     mongo.drop().await;
 }
 

@@ -1,7 +1,9 @@
 //! One process stops before a request, and another one works meanwhile.
 
 use crate::harness::{Mongo, shared_url};
-use outbox_conformance::{BESIDE, at, events::placed, ids, mark, request, run_program, subject::Subject};
+use outbox_conformance::{
+    BESIDE, at, events::placed, ids, mark, repeating, request, run_program, subject::Subject,
+};
 use outbox_core::{
     observe::ClaimedRow,
     spi::{AttemptOutcome, ClaimRequest, Transition},
@@ -17,7 +19,6 @@ use outbox_mongodb::{
         },
         options::ClientOptions,
     },
-    operate::CatchUp,
 };
 use std::{
     sync::{
@@ -131,7 +132,7 @@ async fn a_row_that_becomes_the_first_while_it_loses_its_turn_gets_it_back() {
 }
 
 async fn catch_up(store: MongoStore) -> u64 {
-    let request = CatchUp::new("search.index", chrono::DateTime::UNIX_EPOCH);
+    let request = repeating("search.index", chrono::DateTime::UNIX_EPOCH);
     store.catch_up(&request, "ann", None).await.unwrap().events
 }
 

@@ -6,12 +6,12 @@ use crate::{
 };
 use outbox_conformance::{
     events::{OrderNumbered, OrderPlaced, placed},
+    repeating,
     subject::Subject,
     wait::until,
 };
 use outbox_mongodb::{
-    AtMostOnce, ErrorClass, OutboxOperator, RelayConfig, RetryPolicy, Router, State, Status,
-    operate::CatchUp, prelude::*,
+    AtMostOnce, ErrorClass, OutboxOperator, RelayConfig, RetryPolicy, Router, State, Status, prelude::*,
 };
 use outbox_tests::{command::outbox_on_mongodb, running::fast};
 use std::{
@@ -90,8 +90,7 @@ async fn a_handler_ends_on_the_newest_event_although_it_catches_up_while_events_
         }
         mongo.until_drained().await;
         // One of the keys is always being saved.
-        let (request, has_ended) =
-            (CatchUp::new("tests.note", chrono::DateTime::UNIX_EPOCH), Cell::new(false));
+        let (request, has_ended) = (repeating("tests.note", chrono::DateTime::UNIX_EPOCH), Cell::new(false));
         let catch_up = async {
             assert!(mongo.store.catch_up(&request, "bob", None).await.unwrap().is_complete());
             has_ended.set(true);

@@ -12,9 +12,9 @@ use history::{
     assert_late_successes, by_key, is_being_added, releases_from, repair_events,
 };
 use outbox_conformance::wait::{TIMEOUT, until};
-use outbox_core::{OutboxOperator, RowId, operate::CatchUp};
+use outbox_core::{OutboxOperator, RowId};
 use outbox_mongodb::mongodb::bson::{Bson, Document, doc, oid::ObjectId};
-use outbox_tests::{command::finish, process::program};
+use outbox_tests::{command::finish, conformance::repeating, process::program};
 use std::{fs, path::PathBuf, process::Stdio};
 use tokio::process::{Child, Command};
 
@@ -177,7 +177,7 @@ async fn the_committed_data_of_deliveries_keeps_its_meaning() {
             store.replay(id, "ann", None).await.unwrap();
         }
         mongo.until_drained().await;
-        store.catch_up(&CatchUp::new("shop.pay", chrono::DateTime::UNIX_EPOCH), "ann", None).await.unwrap();
+        store.catch_up(&repeating("shop.pay", chrono::DateTime::UNIX_EPOCH), "ann", None).await.unwrap();
         mongo.until_drained().await;
         stop(service).await;
         mongo.assert_calls_of_handlers(OWED_DELIVERIES_AFTER_REPAIRS, release).await;

@@ -19,5 +19,8 @@ on_mongodb! {
     a_corrected_function_replaces_the_stored_payload_but_revives_no_skipped_one,
     after_downtime_the_newest_occurrence_runs_if_the_stored_one_has_expired,
     without_overlap_one_occurrence_is_unfinished_and_a_dead_letter_ends_nothing,
+    missed_occurrences_are_made_up_one_after_the_other,
+    nothing_is_made_up_during_a_pause_or_after_a_skip,
+    only_the_newest_hundred_are_made_up_and_the_doctor_reports_the_others.store,
     doctor_reports_an_occurrence_that_no_live_relay_declares.store,
 }

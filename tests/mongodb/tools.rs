@@ -7,6 +7,7 @@ use outbox_conformance::{
     subject::Subject,
     wait::until,
 };
+use outbox_core::consume::{InboundStore, PositionChange};
 use outbox_mongodb::{HandlerError, RelayConfig, Router, mongodb::bson::doc};
 use outbox_tests::{command::outbox_on_mongodb, running::fast};
 use outbox_web::{Console, Operator};
@@ -70,10 +71,10 @@ async fn each_command_works() {
     outbox("publish-again --publication broker.orders --since 1h --dry-run")
         .await
         .failed(1, "no live relay has a publication");
-    outbox("catch-up --handler mail.send --since 1h --yes").await.failed(1, "skipped");
+    outbox("catch-up --handler mail.send --since 1h --repeat --yes").await.failed(1, "skipped");
     assert_eq!(mongo.count("outbox_deliveries", doc! {}).await, 1);
     assert_eq!(json("retire mail.send --yes").await["deleted"], 1);
-    json("forget shop --yes").await;
+    json("forget shop --retire --yes").await;
     json("process-again 3 --reason test --yes").await;
     let archive = std::env::temp_dir().join(format!("{}.jsonl", mongo.db.name()));
     assert_eq!(
@@ -84,11 +85,19 @@ async fn each_command_works() {
     std::fs::remove_file(archive).unwrap();
     outbox("purge --resolved --older-than 0s --yes").await.failed(3, "this outbox is archived first");
     assert_eq!(json("purge --resolved --older-than 0s --yes --without-archive").await["count"], 2);
+    // `process-again` has stored the event anew.
+    let owed = outbox("--json erase --aggregate customer/7 --yes").await.failed(1, "still owed").json();
+    json(&format!("skip {} --yes", owed["left"][0].as_str().unwrap())).await;
     assert_eq!(json("erase --aggregate customer/7 --yes").await["count"], 1);
     outbox("--prefix in_ status").await.failed(3, "migrate up");
     outbox("--prefix in_ migrate status").await.failed(1, "create_collections");
     json("--prefix in_ migrate up").await;
     json("--prefix in_ doctor").await;
+    let received = [placed(1).with_aggregate("customer", "8")];
+    mongo.store.received().store_received("tests", &received, &PositionChange::default()).await.unwrap();
+    outbox("erase --aggregate customer/8 --yes")
+        .await
+        .failed(1, "`outbox --prefix in_ erase --aggregate customer/8`");
     outbox("--schema other status").await.failed(2, "name the database in the URL");
     mongo.drop().await;
 }

@@ -2,22 +2,26 @@
 
 #[path = "../system/workers/cases.rs"]
 mod cases;
+#[path = "../system/workers/unhandled.rs"]
+mod unhandled;
 
 use crate::harness::{self, Mongo as Site};
 use outbox_mongodb::{Envelope, MongoStore, StartOptions};
 
 macro_rules! tests {
-    ($($name:ident),+ $(,)?) => { $(
+    (in $module:ident: $($name:ident),+) => { $(
         #[outbox_tests::test(flavor = "multi_thread", worker_threads = 2)]
         async fn $name() {
             let site = Site::new().await;
-            Box::pin(cases::$name(&site)).await;
+            Box::pin($module::$name(&site)).await;
             site.drop().await;
         }
     )+ };
+    ($($name:ident),+ $(,)?) => { tests!(in cases: $($name),+); };
 }
 
 cases::with_cases!(tests);
+tests!(in unhandled: an_event_from_before_its_handler_is_kept_and_the_doctor_names_its_catch_up);
 
 fn connection(site: &Site) -> &MongoStore {
     &site.store

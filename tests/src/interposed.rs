@@ -11,7 +11,15 @@ use outbox_core::{
         ScheduleAdvance, ScheduleCursors, States,
     },
 };
-use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::SeqCst},
+    },
+    time::Duration,
+};
 
 /// A call to the store, or its successful end.
 #[derive(Clone, Copy, Debug)]
@@ -76,6 +84,7 @@ pub struct Interposed<S> {
     announcements_take: Duration,
     always_has_rows: bool,
     checks_take: Duration,
+    max_routes: Arc<AtomicUsize>,
 }
 
 impl<S> Interposed<S> {
@@ -92,6 +101,7 @@ impl<S> Interposed<S> {
             announcements_take: Duration::ZERO,
             always_has_rows: false,
             checks_take: Duration::ZERO,
+            max_routes: Arc::default(),
         }
     }
 
@@ -122,6 +132,11 @@ impl<S> Interposed<S> {
         Self { checks_take: Duration::from_millis(300), ..self }
     }
 
+    /// Returns the most event types that a claim or a recovery has requested since the last call.
+    pub fn take_max_routes(&self) -> usize {
+        self.max_routes.swap(0, SeqCst)
+    }
+
     async fn ask(&self, asked: Asked<'_>) -> Result<&S, StoreError> {
         if (self.loses)(asked) {
             std::future::pending::<()>().await;
@@ -143,6 +158,7 @@ impl<S: OutboxStore> OutboxStore for Interposed<S> {
     }
 
     async fn claim(&self, request: &ClaimRequest<'_>) -> Result<Claimed, StoreError> {
+        self.max_routes.fetch_max(request.routes.len(), SeqCst);
         let claimed = self.ask(Asked::Claim).await?.claim(request).await?;
         self.ask(Asked::Claimed).await?;
         tokio::time::sleep(self.claims_take).await;
@@ -158,6 +174,7 @@ impl<S: OutboxStore> OutboxStore for Interposed<S> {
         request: &ClaimRequest<'_>,
         recovery: Recovery,
     ) -> Result<Claimed, StoreError> {
+        self.max_routes.fetch_max(request.routes.len(), SeqCst);
         let claimed = self.ask(Asked::ClaimOrdered).await?.claim_ordered(request, recovery).await?;
         self.ask(Asked::ClaimedOrdered).await?;
         tokio::time::sleep(self.claims_take).await;
@@ -165,6 +182,7 @@ impl<S: OutboxStore> OutboxStore for Interposed<S> {
     }
 
     async fn recover(&self, request: &ClaimRequest<'_>, recovery: Recovery) -> Result<Claimed, StoreError> {
+        self.max_routes.fetch_max(request.routes.len(), SeqCst);
         let claimed = self.ask(Asked::Recover).await?.recover(request, recovery).await?;
         self.ask(Asked::Recovered).await?;
         tokio::time::sleep(self.claims_take).await;
@@ -212,8 +230,20 @@ impl<S: OutboxStore> OutboxStore for Interposed<S> {
         self.store.open_queue_keys(keys).await
     }
 
+    async fn next_handled(
+        &self,
+        handler: &str,
+        rows: &[(String, RowId)],
+    ) -> Result<BTreeMap<RowId, RowId>, StoreError> {
+        self.store.next_handled(handler, rows).await
+    }
+
     async fn take_permits(&self, request: &PermitRequest<'_>) -> Result<Permits, StoreError> {
         self.ask(Asked::TakePermits).await?.take_permits(request).await
+    }
+
+    async fn clock(&self) -> Result<Time, StoreError> {
+        self.store.clock().await
     }
 
     async fn change_effect(

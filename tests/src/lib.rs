@@ -19,6 +19,7 @@ pub mod logins;
 mod macros;
 pub mod own_server;
 pub mod passwords;
+pub mod payments;
 pub mod process;
 pub mod proxy;
 pub mod receiving;
@@ -28,6 +29,7 @@ pub mod schedules;
 pub mod seeds;
 pub mod statements;
 pub mod subject;
+pub mod test_clock;
 pub mod troubles;
 pub mod wire;
 

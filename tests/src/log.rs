@@ -30,9 +30,18 @@ impl Log {
 
     /// Records the messages of all threads at level `info`, such as those of SQLite's workers. The subscriber stays installed.
     pub fn of_all_threads() -> Self {
+        Self::of_all_threads_from(Level::INFO)
+    }
+
+    /// Records the messages of all threads at this level and above. The subscriber stays installed.
+    pub fn of_all_threads_from(level: Level) -> Self {
         let log = Self::default();
         let writer = log.clone();
-        tracing_subscriber::fmt().with_writer(move || writer.clone()).with_ansi(false).init();
+        tracing_subscriber::fmt()
+            .with_writer(move || writer.clone())
+            .with_max_level(level)
+            .with_ansi(false)
+            .init();
         log
     }
 

@@ -4,10 +4,14 @@ use crate::{events::OrderNumbered, running::Running, wait::until};
 use outbox_core::{
     Envelope, HandlerError, MessageContext, Router, State, Status,
     consume::{Consumer, InboundStore, Jump, PositionChange, Positions, Source},
+    operate::{Purge, PurgeTarget},
     publish::{Publication, Publisher},
     testing::{MemoryStore, TestRelay},
 };
-use std::sync::{Arc, Mutex};
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 type Handled = Arc<Mutex<Vec<(u32, MessageContext)>>>;
 
@@ -69,6 +73,20 @@ impl<S: InboundStore + Clone> Service<S> {
     pub async fn run_until_all(&self, source: impl Source, count: usize) {
         let consumer = self.consumer(source).relay(|relay| relay.with_config(crate::running::fast()));
         consumer.run(until("all are handled", async || self.numbers().len() >= count)).await.unwrap();
+    }
+
+    /// Runs an instance that must not start, and returns its error.
+    pub async fn refusal(&self, source: impl Source) -> String {
+        let handled = self.numbers().len();
+        let run = self.consumer(source).run(until("it is refused", async || self.numbers().len() > handled));
+        run.await.expect_err("it is refused").to_string()
+    }
+
+    /// Deletes the rows of all handled events.
+    pub async fn purge(&self) {
+        let now = Some(chrono::Utc::now() + Duration::from_hours(1));
+        let purge = Purge { target: PurgeTarget::Dispatched, older_than: Duration::ZERO, limit: 1_000, now };
+        until("rows are purged", async || self.store.purge(&purge).await.unwrap().rows > 0).await;
     }
 
     /// The numbers of the handled events, in the order of the calls.

@@ -5,7 +5,8 @@ use crate::{events::NoteTaken, running::Running, subject::Subject, wait::until};
 use chrono::{DateTime, FixedOffset, Utc};
 use outbox_core::{
     Envelope, HandlerError, MessageContext, MessageId, OutboxEvent, OutboxOperator, OutboxStore, OutboxTools,
-    Relay, Router, RouterBuilder, Scheduled, State, doctor::DoctorOptions, spi::ScheduleAdvance,
+    Relay, Router, RouterBuilder, Scheduled, State, doctor::DoctorOptions, operate::Pause,
+    spi::ScheduleAdvance,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -145,6 +146,75 @@ pub async fn without_overlap_one_occurrence_is_unfinished_and_a_dead_letter_ends
         }
     }
     assert_eq!(*calls.lock().unwrap(), ["01 09:00", "01 09:00", "01 09:40", "01 09:50"]);
+}
+
+fn nightly() -> RouterBuilder {
+    Router::builder().recurring(NAME, "0 2 * * *", "UTC", note)
+}
+
+pub async fn missed_occurrences_are_made_up_one_after_the_other(subject: &impl Subject) {
+    let calls = Handled::default();
+    let send = async |note: NoteTaken, cx: MessageContext, State(calls): State<Handled>| {
+        calls.lock().unwrap().push(note.text[..2].to_owned());
+        match &note.text[..2] {
+            "02" if cx.attempt() == 1 => {
+                Err(HandlerError::transient("not yet").retry_after(Duration::from_mins(30)))
+            }
+            "03" => Err(HandlerError::terminal("it has failed")),
+            _ => Ok(()),
+        }
+    };
+    let router = nightly().state(calls.clone()).on("reports.send", send).independent("reports.send");
+    let router = router.build().unwrap();
+    let [first, second] = [(); 2].map(|()| Relay::new(subject.store().clone(), router.clone()));
+    for at in ["01 00:00", "04 09:00", "04 09:10", "04 10:00", "05 02:00"] {
+        for relay in [&first, &second].repeat(2) {
+            relay.pass_at(Some(time(at))).await.unwrap();
+        }
+    }
+    assert_eq!(*calls.lock().unwrap(), ["01", "02", "02", "03", "04", "05"]);
+}
+
+pub async fn nothing_is_made_up_during_a_pause_or_after_a_skip(subject: &impl Subject) {
+    let store = subject.store();
+    passes(store, nightly(), &["01 00:00"]).await;
+    // The stored occurrence finishes, so only the pause holds the next ones back.
+    assert_eq!(passes(store, Router::builder(), &["01 02:00"]).await, ["01 02:00"]);
+    store.pause(&Pause::All, "ann", None).await.unwrap();
+    passes(store, nightly(), &["03 09:00"]).await;
+    assert_eq!(subject.rows().await.len(), 1);
+    store.resume(&Pause::All).await.unwrap();
+    assert_eq!(passes(store, nightly(), &["03 09:01", "03 09:02"]).await, ["02 02:00", "03 02:00"]);
+
+    // The steps after a restore.
+    store.pause(&Pause::All, "ann", None).await.unwrap();
+    passes(store, nightly(), &["07 09:00"]).await;
+    store.skip(subject.rows().await.last().unwrap().id, "ann", None).await.unwrap();
+    store.resume(&Pause::All).await.unwrap();
+    assert_eq!(passes(store, nightly(), &["07 09:01", "08 02:00"]).await, ["08 02:00"]);
+}
+
+pub async fn only_the_newest_hundred_are_made_up_and_the_doctor_reports_the_others(
+    store: &(impl OutboxTools + Clone),
+) {
+    let hourly = Router::builder().recurring(NAME, "0 * * * *", "UTC", note).ignore::<NoteTaken>();
+    let relay = Relay::new(store.clone(), hourly.build().unwrap());
+    let findings = async |at| {
+        let mut options = DoctorOptions::default();
+        options.now = Some(time(at));
+        let findings = store.examine(&options).await.unwrap().findings;
+        findings.into_iter().filter(|finding| finding.code == "schedule-missed").collect::<Vec<_>>()
+    };
+    // 01:00 is stored, and the next 103 hours are missed. Two more pass while they are made up.
+    for at in ["01 00:30", "05 08:30", "05 08:30", "05 10:30"] {
+        relay.pass_at(Some(time(at))).await.unwrap();
+    }
+    let [finding] = &findings("05 11:00").await[..] else { panic!("one finding") };
+    let parts = [NAME, " 4 ", "2090-01-01 02:00:00", "2090-01-01 06:00:00"];
+    assert!(parts.iter().all(|part| finding.what.contains(part)), "{finding:?}");
+    relay.pass_at(Some(time("05 10:31"))).await.unwrap();
+    assert_eq!(findings("11 11:00").await.len(), 1);
+    assert_eq!(findings("12 11:00").await, []);
 }
 
 pub async fn doctor_reports_an_occurrence_that_no_live_relay_declares(store: &(impl OutboxTools + Clone)) {

@@ -80,11 +80,12 @@ async fn each_shard_reports_under_its_name_and_one_that_is_down_stops_no_other()
 }
 
 #[outbox_tests::test]
-async fn a_consumer_on_a_shard_gets_a_warning() {
+async fn a_consumer_on_a_shard_is_refused() {
     let db = connect("sqlite::memory:", 1).await;
     let consuming =
         || options().consume(MemoryBroker::default().subscribe("shop", "orders"), ["ledger.book"]);
-    assert_eq!(consuming().shard("eu").warnings(&db).await.unwrap()[0].code(), "consumer-on-shard");
+    let refusal = consuming().shard("eu").start(&db).await.unwrap_err().to_string();
+    assert!(refusal.contains("consumer-on-shard:eu"), "{refusal}");
     for quiet in [consuming(), options().shard("eu"), consuming().shard("eu").allow_consumers_on_shard()] {
         assert_eq!(quiet.warnings(&db).await.unwrap(), []);
     }

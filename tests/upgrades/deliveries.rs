@@ -6,13 +6,17 @@ use super::{
 };
 use outbox_core::{
     Envelope, MessageId, OutboxOperator, OutboxStore, RowId,
-    operate::CatchUp,
-    spi::{ClaimRequest, Mark, Transition},
+    operate::Effect,
+    spi::{ClaimRequest, EffectChange, Mark, Transition},
+    testing::FaultPoint,
 };
 use outbox_tests::{
-    conformance::{BESIDE, request},
+    conformance::{BESIDE, repeating, request},
     database::TestDatabase,
+    events::placed,
     for_each_empty_database,
+    payments::{self, Provider},
+    subject::{Memory, Subject},
     wait::until,
 };
 use sea_orm::TransactionTrait;
@@ -23,6 +27,8 @@ for_each_empty_database! {
     a_release_runs_batches_beside_first_tries_and_after_a_rollback,
     #[ignore = "needs the relay of a release"]
     workers_of_a_release_keep_events_for_a_handler_that_has_never_run,
+    #[ignore = "needs the relay of a release"]
+    a_release_reads_an_unfinished_step_as_uncertain_and_keeps_its_record,
 }
 
 const FOLDER: &str = "data/deliveries";
@@ -41,14 +47,20 @@ impl Site<'_> {
             .await;
     }
 
+    /// Stores a copy of an event, and returns it.
+    async fn copy_event(self, id: MessageId, key: &str) -> Envelope {
+        let payloads = self.texts(&format!("SELECT concat(payload) FROM {}", self.table("outbox"))).await;
+        let event = Envelope::stored(id, "shop.step".to_owned(), 1, payloads[0].clone());
+        let event = event.with_ordering_key(key);
+        let tx = self.database.db.begin().await.unwrap();
+        self.tables().outbox().append_envelopes(&tx, std::slice::from_ref(&event)).await.unwrap();
+        tx.commit().await.unwrap();
+        event
+    }
+
     /// Copies an event, and writes the mark of a relay that stops right after an uncertain first try of it.
     async fn store_uncertain_first_try(self) {
-        let payloads = self.texts(&format!("SELECT concat(payload) FROM {}", self.table("outbox"))).await;
-        let event = Envelope::stored(MessageId::new(), "shop.step".to_owned(), 1, payloads[0].clone());
-        let (routes, event) = ([event.event_name()], event.with_ordering_key("uncertain"));
-        let tx = self.database.db.begin().await.unwrap();
-        self.tables().outbox().append_envelopes(&tx, &[event]).await.unwrap();
-        tx.commit().await.unwrap();
+        let routes = [self.copy_event(MessageId::new(), "uncertain").await.event_name()];
         let (store, request) = (self.store(), ClaimRequest { routes: &routes, ..request(1, None) });
         let id = store.claim_ordered(&request, BESIDE).await.unwrap().rows[0].id;
         let (handler, error) = ("shop.ledger".to_owned(), "no answer".to_owned());
@@ -98,7 +110,7 @@ async fn the_committed_data_of_deliveries_keeps_its_meaning(database: &TestDatab
             store.replay(id, "ann", None).await.unwrap();
         }
         site.until_deliveries_wait(0).await;
-        let all = CatchUp::new("shop.pay", chrono::DateTime::UNIX_EPOCH);
+        let all = repeating("shop.pay", chrono::DateTime::UNIX_EPOCH);
         store.catch_up(&all, "ann", None).await.unwrap();
         site.until_deliveries_wait(0).await;
         service.stop().await;
@@ -169,5 +181,45 @@ async fn workers_of_a_release_keep_events_for_a_handler_that_has_never_run(datab
     tokio::join!(book.stop(), second_book.stop(), old_mail.stop(), crm.stop());
     for (handler, first) in [("book", 0), ("mail", 0), ("crm", 10)] {
         assert_eq!(site.calls_of(handler).await, labels[first..], "{handler}");
+    }
+}
+
+/// Returns the record that a step leaves if its process dies at this point.
+async fn record_of_step(point: FaultPoint) -> Effect {
+    let subject = Memory::default();
+    let id = subject.append(&[placed(1)]).await[0];
+    let mut relay = payments::relay(&subject, Provider::with(&[]).router());
+    relay.crash_at(point);
+    relay.pass().await;
+    payments::effect(&subject, id, true).await
+}
+
+async fn a_release_reads_an_unfinished_step_as_uncertain_and_keeps_its_record(database: &TestDatabase) {
+    let (site, release) = (Site::new(database, "steps_").await, last_release());
+    site.run(release, "migrate").await.success();
+    let (store, mut old) = (site.store(), site.start(release, "serve-deliveries"));
+    old.save("a/1").await;
+
+    let mut records = Vec::new();
+    for (point, label) in [(FaultPoint::AfterCall, "asking"), (FaultPoint::AfterResult, "result-stored")] {
+        let (mut record, message_id) = (record_of_step(point).await, MessageId::new());
+        assert_eq!((record.label(), record.state.as_str()), (label, "uncertain"));
+        "shop.pay".clone_into(&mut record.handler);
+        let change = EffectChange { message_id, handler: "shop.pay", from: None, to: Some(&record) };
+        records.push((message_id, store.change_effect(&change).await.unwrap()));
+        site.copy_event(message_id, label).await;
+    }
+    site.until_deliveries_wait(0).await;
+    old.stop().await;
+
+    let dead = site.deliveries("status = 'dead' AND error_class = 'uncertain'").await;
+    assert_eq!((dead.len(), site.calls_of("pay").await), (2, vec!["a/1".to_owned()]));
+    // A relay with the step continues from these records.
+    for id in dead {
+        store.replay(id, "ann", None).await.unwrap();
+    }
+    for (message_id, record) in records {
+        let read = EffectChange { message_id, handler: "shop.pay", from: None, to: None };
+        assert_eq!(store.change_effect(&read).await.unwrap(), record);
     }
 }

@@ -16,6 +16,8 @@ for_each_empty_database! {
     a_release_continues_a_schedule_after_a_rollback,
     #[ignore = "needs the relay of a release"]
     relays_of_a_release_and_of_this_code_deliver_each_occurrence_once_side_by_side,
+    #[ignore = "needs the relay of a release"]
+    a_release_repeats_no_occurrence_that_this_code_has_made_up,
 }
 
 const FOLDER: &str = "data/schedules";
@@ -78,6 +80,22 @@ async fn a_release_continues_a_schedule_after_a_rollback(database: &TestDatabase
     assert_eq!(site.pass(CURRENT, "01T01:00:30").await, [""; 0]);
     assert_eq!(site.pass(release, "02T01:00:00").await, ["note nightly/2090-01-02"]);
     assert_eq!(site.occurrences().await, ["dispatched 01", "dispatched 02", "pending 03"]);
+}
+
+/// The release skips missed occurrences, also while this code makes up for them.
+async fn a_release_repeats_no_occurrence_that_this_code_has_made_up(database: &TestDatabase) {
+    let release = last_release();
+    let site = Site::with_occurrence(release, database, "r").await;
+    site.pass(CURRENT, "02T09:00:00").await;
+    site.pass(release, "02T09:00:01").await;
+    assert_eq!(site.occurrences().await, ["dispatched 01", "dispatched 02", "pending 03"]);
+    let dropped = r#""dropped":{"first":"2089-01-01T01:00:00Z","last":"2089-01-01T01:00:00Z","count":1,"at":"2090-01-02T09:00:00Z"}"#;
+    let cursor = site.store().schedule_cursors().await.unwrap().remove("shop.nightly").unwrap();
+    let cursor = cursor.replacen('{', &format!("{{{dropped},"), 1);
+    let control = site.table("outbox_control");
+    site.execute(&format!("UPDATE {control} SET value = '{cursor}' WHERE kind = 'schedule'")).await;
+    assert_eq!(site.pass(release, "05T09:00:00").await, ["note nightly/2090-01-03"]);
+    assert_eq!(site.pass(CURRENT, "06T01:00:00").await, ["note nightly/2090-01-06"]);
 }
 
 /// Announces the relay that has stored the next occurrence. A running relay does that itself, but a single pass doesn't.

@@ -56,9 +56,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     // It ignores the events that it doesn't need. Any other event without a handler raises an alert.
     let options =
         StartOptions::new().consume_with(amqp.subscribe("orders"), ["mailer.send-mail"], |consumer| {
-            consumer.read_with(|message| {
-                Ok(Some(message.event()?).filter(|event| event.event_type != "orders.order-shipped"))
-            })
+            consumer.ignore_events(["orders.order-shipped"])
         });
     let consumer = options.state(done.clone()).start(&mailer).await?;
 

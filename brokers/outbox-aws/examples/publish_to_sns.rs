@@ -8,6 +8,7 @@
 
 #![allow(clippy::print_stdout)]
 
+use aws_sdk_sqs::types::QueueAttributeName;
 use outbox_aws::Sns;
 use outbox_seaorm::{OutboxEvent, Publication, append, migrate, start_with};
 use schemars::JsonSchema;
@@ -44,9 +45,13 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     tx.commit().await?;
 
     let (sns, sqs) = (client!(aws_sdk_sns), client!(aws_sdk_sqs));
-    let queue = sqs.create_queue().queue_name("mailer-orders").send().await?.queue_url.ok_or("no queue")?;
-    let queue_arn = "arn:aws:sqs:us-east-1:123456789012:mailer-orders"; // the account of the emulator
-    let topic = sns.create_topic().name("orders").send().await?.topic_arn.ok_or("no topic")?;
+    // Only FIFO topics and queues keep the order of events.
+    let queue =
+        sqs.create_queue().queue_name("mailer-orders.fifo").attributes(QueueAttributeName::FifoQueue, "true");
+    let queue = queue.send().await?.queue_url.ok_or("no queue")?;
+    let queue_arn = "arn:aws:sqs:us-east-1:123456789012:mailer-orders.fifo"; // the account of the emulator
+    let topic = sns.create_topic().name("orders.fifo").attributes("FifoTopic", "true");
+    let topic = topic.send().await?.topic_arn.ok_or("no topic")?;
     let subscribe = sns.subscribe().topic_arn(&topic).protocol("sqs").endpoint(queue_arn);
     subscribe.attributes("RawMessageDelivery", "true").send().await?;
 

@@ -7,7 +7,7 @@ use crate::{
     entry::Entry,
     fault::{Fault, Kind},
 };
-use outbox_core::publish::{Outgoing, PUBLISH_TIMEOUT, PublishError};
+use outbox_core::publish::{Order, Outgoing, PUBLISH_TIMEOUT, PublishError};
 use parking_lot::Mutex;
 use std::{
     collections::{HashMap, VecDeque},
@@ -61,6 +61,16 @@ pub(crate) trait Service: Send + Sync + 'static {
 #[allow(clippy::case_sensitive_file_extension_comparisons)]
 pub(crate) fn is_fifo(destination: &str) -> bool {
     destination.ends_with(".fifo")
+}
+
+/// Returns the order of messages that go to these queues or topics.
+pub(crate) fn fifo_order(destinations: &[String]) -> Order {
+    match destinations.iter().find(|destination| !is_fifo(destination)) {
+        Some(standard) => {
+            Order::Lost(format!("{standard:?} keeps no order. Send them to one FIFO queue or topic"))
+        }
+        None => Order::of_each(destinations),
+    }
 }
 
 /// Arranges the results of an SQS or SNS batch in request order; each result's id is the index of its entry. An entry

@@ -13,10 +13,6 @@ use tokio::time::timeout;
 /// than the relay's timeout for the check.
 const RECHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How many times AWS may throttle the first check of a queue, topic or bus before messages are published there without
-/// a check. The number is enough to outlast a short burst of throttling.
-const MAX_THROTTLED_CHECKS: u8 = 3;
-
 pub(crate) type Finding = Option<DestinationProblem>;
 
 /// A publisher that can check whether a queue, topic or event bus is ready to receive messages.
@@ -31,14 +27,10 @@ pub(crate) trait Inspect: Sync {
 }
 
 #[derive(Clone)]
-enum CachedCheck {
-    /// No check has completed yet. Holds the number of throttled attempts.
-    Throttled(u8),
-    Found {
-        finding: Finding,
-        /// Whether the cached result of the destination check is stale, because a later check couldn't be completed.
-        is_stale: bool,
-    },
+struct CachedCheck {
+    finding: Finding,
+    /// Whether a later check couldn't be completed.
+    is_stale: bool,
 }
 
 #[derive(Default)]
@@ -74,7 +66,7 @@ impl Checks {
     async fn one<P: Inspect>(&self, publisher: &P, destination: &str) -> Result<Finding, PublishError> {
         let last = self.0.get(destination);
         let check = publisher.inspect(destination);
-        let response = if let Some(CachedCheck::Found { .. }) = last {
+        let response = if last.is_some() {
             timeout(RECHECK_TIMEOUT, check)
                 .await
                 .unwrap_or_else(|_| Err(Fault::temporary("no answer in time")))
@@ -88,7 +80,7 @@ impl Checks {
             }
             Err(fault) => Some(fault.problem(destination, P::CREATE_COMMAND)?),
         };
-        self.0.set(destination, CachedCheck::Found { finding: finding.clone(), is_stale: false });
+        self.0.set(destination, CachedCheck { finding: finding.clone(), is_stale: false });
         Ok(finding)
     }
 
@@ -98,21 +90,15 @@ impl Checks {
         fault: &Fault,
         needs_check: bool,
     ) -> Result<Finding, PublishError> {
-        let throttled = match self.0.get(destination) {
-            Some(CachedCheck::Found { finding, is_stale }) => {
-                if !is_stale {
-                    tracing::warn!(destination, error = %fault, "the destination can't be checked now; its last result stands");
-                    self.0.set(destination, CachedCheck::Found { finding: finding.clone(), is_stale: true });
-                }
-                return Ok(finding);
-            }
-            _ if fault.kind != Kind::Throttled => return Err(PublishError::unavailable(fault.to_string())),
-            Some(CachedCheck::Throttled(count)) => count.saturating_add(1),
-            None => 1,
+        let Some(CachedCheck { finding, is_stale }) = self.0.get(destination) else {
+            let waits = needs_check || fault.kind != Kind::Throttled;
+            let text = format!("the check of {destination:?} has failed ({fault})");
+            return Err(if waits { PublishError::unavailable(text) } else { PublishError::rejected(text) });
         };
-        self.0.set(destination, CachedCheck::Throttled(throttled));
-        let text = format!("AWS throttles the check of {destination:?} ({fault})");
-        let waits = needs_check && throttled < MAX_THROTTLED_CHECKS;
-        Err(if waits { PublishError::unavailable(text) } else { PublishError::rejected(text) })
+        if !is_stale {
+            tracing::warn!(destination, error = %fault, "the destination can't be checked now; its last result stands");
+            self.0.set(destination, CachedCheck { finding: finding.clone(), is_stale: true });
+        }
+        Ok(finding)
     }
 }

@@ -10,7 +10,7 @@ use aws_sdk_eventbridge::{
     Client,
     types::{PutEventsRequestEntry, PutEventsResultEntry, Rule, RuleState},
 };
-use outbox_core::publish::{DestinationProblem, Outgoing, PublishError, Publisher};
+use outbox_core::publish::{DestinationProblem, Order, Outgoing, PublishError, Publisher};
 use serde::Deserialize;
 use std::{fmt, sync::Arc};
 
@@ -19,9 +19,9 @@ use std::{fmt, sync::Arc};
 pub struct EventBridge {
     batches: Arc<Batches<Buses>>,
     checks: Arc<Checks>,
-    /// The buses whose rule targets these credentials may not list. The call isn't repeated for them, because each
-    /// denial can trigger an alarm.
-    listing_denied: Arc<DestinationCache<()>>,
+    /// The rule of each bus that last had a target. It is checked first, because the credentials may not be permitted to list the
+    /// targets of other rules, and each denial can trigger an alarm.
+    working_rules: Arc<DestinationCache<Option<String>>>,
     accepts_loss: bool,
 }
 
@@ -33,7 +33,7 @@ impl EventBridge {
         Self {
             batches: Batches::new(Buses(client)),
             checks: Arc::default(),
-            listing_denied: Arc::default(),
+            working_rules: Arc::default(),
             accepts_loss: false,
         }
     }
@@ -49,13 +49,19 @@ impl EventBridge {
     async fn inspect_rules(&self, bus: &str) -> Result<Finding, Fault> {
         let mut page = None;
         let mut reason = None;
+        let working = self.working_rules.get(bus).flatten();
         loop {
             let request = self.batches.service.0.list_rules().event_bus_name(bus).set_next_token(page);
             let response = request.send().await?;
-            for rule in response.rules() {
-                let Some(rule_problem) = self.rule_problem(bus, rule).await? else { return Ok(None) };
+            let mut rules = response.rules.unwrap_or_default();
+            rules.sort_by_key(|rule| rule.name != working);
+            for rule in &rules {
+                let Some(rule_problem) = self.rule_problem(bus, rule).await? else {
+                    self.working_rules.set(bus, rule.name.clone());
+                    return Ok(None);
+                };
                 reason.get_or_insert_with(|| {
-                    format!(" that works ({:?} {rule_problem})", rule.name().unwrap_or_default())
+                    format!(" that is known to work ({:?} {rule_problem})", rule.name().unwrap_or_default())
                 });
             }
             page = response.next_token.filter(|token| !token.is_empty());
@@ -79,20 +85,12 @@ impl EventBridge {
         if rule.schedule_expression().is_some() && rule.event_pattern().is_none() {
             return Ok(Some("has only a schedule"));
         }
-        if self.listing_denied.get(bus).is_some() {
-            return Ok(None);
-        }
         let request = self.batches.service.0.list_targets_by_rule().event_bus_name(bus);
         match request.set_rule(rule.name.clone()).send().await.map_err(Fault::from) {
             Ok(response) => Ok(response.targets().is_empty().then_some("has no target")),
             Err(fault) if fault.kind == Kind::Missing => Ok(Some("was deleted")),
             Err(fault) if matches!(fault.kind, Kind::Throttled | Kind::Temporary) => Err(fault),
-            Err(fault) => {
-                self.listing_denied.set(bus, ());
-                let error = fault.with_permission_hint("allow `events:ListTargetsByRule`");
-                tracing::warn!(destination = bus, %error, "events are published without a check that a rule has a target");
-                Ok(None)
-            }
+            Err(_) => Ok(Some("can't be checked for a target; allow `events:ListTargetsByRule`")),
         }
     }
 }
@@ -192,6 +190,10 @@ impl Publisher for EventBridge {
 
     async fn check(&self, buses: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
         self.checks.all(self, buses).await
+    }
+
+    async fn order_of(&self, _: &[String]) -> Result<Order, PublishError> {
+        Ok(Order::Lost("EventBridge keeps no order. Send them to a FIFO queue or topic instead".to_owned()))
     }
 
     fn is_valid_destination(&self, bus: &str) -> bool {

@@ -1,7 +1,7 @@
 //! Publishes to topics of SNS.
 
 use crate::{
-    batches::{Batches, Outcome, Service, by_id, is_fifo},
+    batches::{Batches, Outcome, Service, by_id, fifo_order, is_fifo},
     checks::{Checks, Finding, Inspect},
     entry::Entry,
     fault::{Fault, Kind, problem},
@@ -11,7 +11,7 @@ use aws_sdk_sns::{
     error::BuildError,
     types::{MessageAttributeValue, PublishBatchRequestEntry},
 };
-use outbox_core::publish::{DestinationProblem, Outgoing, PublishError, Publisher};
+use outbox_core::publish::{DestinationProblem, Order, Outgoing, PublishError, Publisher};
 use std::{fmt, sync::Arc};
 
 /// A publisher for standard and FIFO topics of SNS. A destination is the ARN of a topic. Clones share batch requests.
@@ -30,11 +30,27 @@ impl Sns {
         Self { batches: Batches::new(Topics(client)), checks: Arc::default(), accepts_loss: false }
     }
 
-    /// Allows publishing to a topic without subscriptions, which drops its messages. By default, events for such a
-    /// topic wait.
+    /// Allows publishing to a topic without subscriptions, which drops its messages, or to one that the credentials may not
+    /// inspect. By default, events for such a topic wait.
     #[must_use]
     pub fn accept_loss(self) -> Self {
         Self { accepts_loss: true, checks: Arc::default(), ..self }
+    }
+
+    /// Checks a topic by its subscriptions alone. `fault` is the reason why its attributes are unknown.
+    async fn inspect_without_attributes(&self, topic: &str, fault: Fault) -> Result<Finding, Fault> {
+        match self.inspect_subscriptions(topic).await {
+            // A FIFO topic can have an archive instead of subscriptions.
+            Ok(Some(_)) if is_fifo(topic) => {}
+            Err(other) if matches!(other.kind, Kind::Denied | Kind::Key) => {}
+            result => return result,
+        }
+        if fault.kind == Kind::Throttled {
+            return Err(fault);
+        }
+        let text =
+            format!("it can't be checked, and if it has no subscription, it drops the messages ({fault})");
+        Ok(Some(problem(topic, &text, "grant that permission, or call `.accept_loss()`")))
     }
 
     /// Checks that the topic has a confirmed subscription. SNS lists other subscriptions with a status instead of an
@@ -75,14 +91,11 @@ impl Inspect for Sns {
             Err(fault) if fault.other_calls_may_succeed() => {
                 self.batches.limits.set(topic, self.batches.limits.get(topic).flatten());
                 let fault = fault.with_permission_hint("allow `sns:GetTopicAttributes`");
-                // A FIFO topic can have an archive instead of subscriptions.
-                if self.accepts_loss || is_fifo(topic) {
-                    return Err(fault);
-                }
-                return self.inspect_subscriptions(topic).await.map_err(|other| match other.kind {
-                    Kind::Denied => fault,
-                    _ => other,
-                });
+                return if self.accepts_loss {
+                    Err(fault)
+                } else {
+                    self.inspect_without_attributes(topic, fault).await
+                };
             }
             Err(fault) => return Err(fault),
         };
@@ -157,6 +170,10 @@ impl Publisher for Sns {
 
     async fn check(&self, topics: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
         self.checks.all(self, topics).await
+    }
+
+    async fn order_of(&self, topics: &[String]) -> Result<Order, PublishError> {
+        Ok(fifo_order(topics))
     }
 
     fn is_valid_destination(&self, topic: &str) -> bool {

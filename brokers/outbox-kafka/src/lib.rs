@@ -2,6 +2,7 @@
 
 mod client;
 mod context;
+mod group;
 mod in_order;
 mod member;
 mod partitions;
@@ -87,8 +88,8 @@ impl Kafka {
         self
     }
 
-    /// Accepts a topic that can lose messages, for example because it has only one replica. Without this, a relay doesn't
-    /// publish to it, and a consumer reports the messages that it has missed.
+    /// Accepts a topic that can lose messages, for example because it has only one replica, or whose settings the login may not
+    /// read. Without this, a relay doesn't publish to it, and a consumer reports the messages that it has missed.
     #[must_use]
     pub fn accept_loss(mut self, topic: &str) -> Self {
         self.lossy.insert(topic.to_owned());

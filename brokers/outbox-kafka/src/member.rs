@@ -16,6 +16,42 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 pub(crate) type Partition = (String, i32);
 pub(crate) type Offsets = BTreeMap<Partition, u64>;
 
+/// The start of an offset's metadata that names the database of the group. Other metadata is ignored.
+const DATABASE_PREFIX: &str = "outbox-database=";
+
+/// The offsets of a consumer group.
+#[derive(Default)]
+pub(crate) struct Committed {
+    pub(crate) offsets: Offsets,
+    /// The id of the database that has stored a partition's messages, for the offsets that name one.
+    pub(crate) databases: BTreeMap<Partition, u64>,
+}
+
+impl Committed {
+    pub(crate) fn of(list: &TopicPartitionList) -> KafkaResult<Self> {
+        let elements = list.elements();
+        let databases = elements.iter().filter_map(|element| {
+            let id = element.metadata().strip_prefix(DATABASE_PREFIX)?.parse().ok()?;
+            Some(((element.topic().to_owned(), element.partition()), id))
+        });
+        Ok(Self { offsets: offsets(list)?, databases: databases.collect() })
+    }
+
+    /// Fails if an offset names another database than `own`.
+    pub(crate) fn check_database(&self, group: &str, own: Option<u64>) -> Result<(), SourceError> {
+        let is_other = |id: u64| own.is_some_and(|own| own != id);
+        let Some(((topic, number), _)) = self.databases.iter().find(|(_, id)| is_other(**id)) else {
+            return Ok(());
+        };
+        Err(SourceError::rejected(format!(
+            "the consumer group {group:?} has stored partition {number} of {topic:?} into another database, so each would get only \
+             a part of the events; give each database its own group. If this database replaces the other, as after a restore, stop \
+             all members and take the group over: `kafka-consumer-groups --group {group} --all-topics --reset-offsets --execute`, \
+             with `--to-current`, or with `--to-datetime` to receive lost events again"
+        )))
+    }
+}
+
 pub(crate) struct Member {
     pub(crate) consumer: StreamConsumer<Callbacks>,
     /// A separate client that queries the first and last offsets of partitions. On the consumer's connections, each
@@ -48,10 +84,12 @@ impl Member {
     pub(crate) async fn committed(
         self: &Arc<Self>,
         partitions: &[Partition],
-    ) -> Result<Offsets, SourceError> {
-        let list = list(partitions.iter().map(|partition| (partition, Offset::Invalid)))?;
-        self.request_offsets(list, |member, list| member.consumer.committed_offsets(list, REQUEST_TIMEOUT))
-            .await
+    ) -> Result<Committed, SourceError> {
+        let list = list(partitions, Offset::Invalid)?;
+        self.request(list, |member, list| {
+            Committed::of(&member.consumer.committed_offsets(list, REQUEST_TIMEOUT)?)
+        })
+        .await
     }
 
     /// Fetches each partition's offset at `bound`, [`Offset::Beginning`] or [`Offset::End`], with one request per
@@ -61,11 +99,9 @@ impl Member {
         partitions: &[Partition],
         bound: Offset,
     ) -> Result<Offsets, SourceError> {
-        let list = list(partitions.iter().map(|partition| (partition, bound)))?;
-        self.request_offsets(list, |member, list| {
-            // Polling runs the client's pending error and token callbacks.
-            while member.inspector.poll(Duration::from_millis(2)).is_some() {}
-            member.inspector.offsets_for_times(list, REQUEST_TIMEOUT)
+        self.request(list(partitions, bound)?, |member, list| {
+            run_callbacks(&member.inspector);
+            offsets(&member.inspector.offsets_for_times(list, REQUEST_TIMEOUT)?)
         })
         .await
     }
@@ -73,38 +109,52 @@ impl Member {
     pub(crate) async fn commit(
         self: &Arc<Self>,
         next: &Offsets,
+        database: Option<u64>,
         mode: CommitMode,
     ) -> Result<(), SourceError> {
-        let list =
-            list(next.iter().map(|(partition, next)| (partition, Offset::Offset(next.cast_signed()))))?;
-        self.request_offsets(list, move |member, list| member.consumer.commit(&list, mode).map(|()| list))
+        self.request(to_commit(next, database)?, move |member, list| member.consumer.commit(&list, mode))
             .await
-            .map(drop)
     }
 
-    async fn request_offsets(
+    async fn request<T: Default + Send + 'static>(
         self: &Arc<Self>,
         list: TopicPartitionList,
-        request: impl FnOnce(&Self, TopicPartitionList) -> KafkaResult<TopicPartitionList> + Send + 'static,
-    ) -> Result<Offsets, SourceError> {
+        request: impl FnOnce(&Self, TopicPartitionList) -> KafkaResult<T> + Send + 'static,
+    ) -> Result<T, SourceError> {
         if list.count() == 0 {
-            return Ok(Offsets::new());
+            return Ok(T::default());
         }
         let member = self.clone();
-        let response = tokio::task::spawn_blocking(move || offsets(&request(&member, list)?));
+        let response = tokio::task::spawn_blocking(move || request(&member, list));
         response.await.map_err(SourceError::unavailable)?.map_err(source_error)
     }
 }
 
-fn list<'a>(
-    offsets: impl Iterator<Item = (&'a Partition, Offset)>,
-) -> Result<TopicPartitionList, SourceError> {
-    let offsets = offsets.map(|(partition, offset)| (partition.clone(), offset)).collect();
+/// Runs the pending error and token callbacks of a client that has no partitions.
+pub(crate) fn run_callbacks(client: &BaseConsumer<Callbacks>) {
+    while client.poll(Duration::from_millis(2)).is_some() {}
+}
+
+pub(crate) fn list(partitions: &[Partition], offset: Offset) -> Result<TopicPartitionList, SourceError> {
+    let offsets = partitions.iter().map(|partition| (partition.clone(), offset)).collect();
     TopicPartitionList::from_topic_map(&offsets).map_err(source_error)
 }
 
+/// Lists offsets with the id of the database in their metadata.
+pub(crate) fn to_commit(next: &Offsets, database: Option<u64>) -> Result<TopicPartitionList, SourceError> {
+    let mut list = TopicPartitionList::new();
+    for ((topic, number), next) in next {
+        let mut element = list.add_partition(topic, *number);
+        element.set_offset(Offset::Offset(next.cast_signed())).map_err(source_error)?;
+        if let Some(id) = database {
+            element.set_metadata(format!("{DATABASE_PREFIX}{id}"));
+        }
+    }
+    Ok(list)
+}
+
 /// Converts a partition list into a map of offsets, skipping partitions that have no offset or no longer exist.
-fn offsets(list: &TopicPartitionList) -> KafkaResult<Offsets> {
+pub(crate) fn offsets(list: &TopicPartitionList) -> KafkaResult<Offsets> {
     let mut offsets = Offsets::new();
     for element in list.elements() {
         match (element.error(), element.offset()) {

@@ -3,11 +3,14 @@
 //! When a topic is deleted and recreated, a running client continues at its old offsets. But Kafka deletes all groups'
 //! committed offsets along with the topic. So a subscription fetches the committed offsets before it returns or commits
 //! messages. If they are gone, it rejoins the group and starts at the oldest message.
+//!
+//! The metadata of each offset has the id of the consumer's database. A subscription that finds another id leaves the group.
 
 use crate::{
     Kafka,
     client::publish_error,
-    member::{Member, Offsets, Partition, source_error},
+    group::Group,
+    member::{Committed, Member, Offsets, Partition, source_error},
     record::{partition_name, read},
     topics,
 };
@@ -24,7 +27,12 @@ use std::{collections::BTreeSet, fmt, sync::Arc};
 pub struct Subscription {
     kafka: Kafka,
     group: String,
+    former_name: Option<String>,
+    /// The id of the consumer's database.
+    database: Option<u64>,
     topics: Vec<String>,
+    /// All partitions of the topics, as of the last attempt to connect.
+    partitions: Vec<Partition>,
     member: Option<Arc<Member>>,
     progress: Progress,
 }
@@ -44,7 +52,7 @@ struct Progress {
     uncommitted: Offsets,
     /// The partitions for which the group has had a committed offset.
     known: BTreeSet<Partition>,
-    /// Whether a committed offset has disappeared, so that the subscription must rejoin the group.
+    /// Whether a committed offset has disappeared or names another database, so that the subscription must leave the group.
     is_stale: bool,
     /// Whether the last wait for messages ended without one.
     is_idle: bool,
@@ -68,25 +76,45 @@ impl Progress {
 
 impl Subscription {
     pub(crate) fn new(kafka: Kafka, group: &str, topics: Vec<String>) -> Self {
-        Self { kafka, group: group.to_owned(), topics, member: None, progress: Progress::default() }
+        Self {
+            kafka,
+            group: group.to_owned(),
+            former_name: None,
+            database: None,
+            topics,
+            partitions: Vec::new(),
+            member: None,
+            progress: Progress::default(),
+        }
+    }
+
+    /// Names the consumer group before a rename, so that it continues where that one has stopped. Without this, it begins with the
+    /// oldest message, which is refused once rows were purged. It has no effect if the new name has already been used.
+    #[must_use]
+    pub fn formerly(mut self, name: &str) -> Self {
+        self.former_name = Some(name.to_owned());
+        self
     }
 
     fn member(&self) -> Result<Arc<Member>, SourceError> {
         self.member.clone().ok_or_else(|| SourceError::unavailable("not connected"))
     }
 
-    /// Fetches the group's committed offsets. Fails if an offset that existed earlier has disappeared.
-    async fn committed(&mut self, partitions: &[Partition]) -> Result<Offsets, SourceError> {
+    /// Fetches the group's committed offsets. Fails if an offset that existed earlier has disappeared, or names another database.
+    async fn committed(&mut self, partitions: &[Partition]) -> Result<Committed, SourceError> {
         let committed = self.member()?.committed(partitions).await?;
+        committed
+            .check_database(&self.group, self.database)
+            .inspect_err(|_| self.progress.is_stale = true)?;
         let is_lost = |partition: &&Partition| {
-            self.progress.known.contains(partition) && !committed.contains_key(partition)
+            self.progress.known.contains(partition) && !committed.offsets.contains_key(partition)
         };
         if let Some((topic, _)) = partitions.iter().find(is_lost) {
             self.progress.is_stale = true;
             let error = format!("topic {topic:?} or its offsets were deleted; it is read from its beginning");
             return Err(SourceError::unavailable(error));
         }
-        self.progress.known.extend(committed.keys().cloned());
+        self.progress.known.extend(committed.offsets.keys().cloned());
         Ok(committed)
     }
 
@@ -123,7 +151,7 @@ impl Subscription {
     /// Kafka deleted unread, unless message loss is accepted for the topic.
     async fn check_buffered(&mut self, count: usize) -> Result<(), SourceError> {
         let partitions = distinct(self.progress.buffered[..count].iter().map(|(partition, ..)| partition));
-        let committed = self.committed(&partitions).await?;
+        let committed = self.committed(&partitions).await?.offsets;
         let mut next = Offsets::new();
         let mut gaps = Vec::new();
         for (partition, offset, _) in &self.progress.buffered[..count] {
@@ -149,20 +177,35 @@ impl Subscription {
         }
     }
 
-    /// Checks that all subscribed topics exist. Kafka itself reports a missing topic only later, and without its name.
-    async fn check_topics(&self) -> Result<(), SourceError> {
+    /// Finds the partitions of all subscribed topics. Kafka itself reports a missing topic only later, and without its name.
+    async fn find_partitions(&mut self) -> Result<(), SourceError> {
+        if self.kafka.declares {
+            topics::create(&self.kafka.client, &self.topics).await?;
+        }
+        let mut partitions = BTreeSet::new();
         for topic in &self.topics {
             let metadata = self.kafka.client.metadata(topic).await?;
             let found = metadata.topics().iter().find(|found| found.name() == topic);
             match found.map(|found| found.error().map(Code::from)) {
-                Some(None) => {}
+                Some(None) => {
+                    let all = found.iter().flat_map(|found| found.partitions());
+                    partitions.extend(all.map(|partition| (topic.clone(), partition.id())));
+                }
                 None | Some(Some(Code::UnknownTopic | Code::UnknownTopicOrPartition)) => {
                     return Err(SourceError::rejected(format!("topic {topic:?} doesn't exist; create it")));
                 }
                 Some(Some(code)) => return Err(SourceError::unavailable(format!("topic {topic:?}: {code}"))),
             }
         }
+        self.partitions = Vec::from_iter(partitions);
         Ok(())
+    }
+
+    /// Fetches the offsets that a group has for the subscribed topics, without joining it.
+    async fn offsets_of(&self, group: &str) -> Result<Offsets, SourceError> {
+        let database = self.database;
+        let fetch = move |group: &Group| Ok(group.committed(database)?.offsets);
+        Group::with(&self.kafka.client, group, &self.partitions, fetch).await
     }
 }
 
@@ -171,17 +214,49 @@ impl Source for Subscription {
         &self.group
     }
 
+    fn former_name(&self) -> Option<&str> {
+        self.former_name.as_deref()
+    }
+
+    async fn copy_offsets(&mut self, stored: &Positions) -> Result<(), SourceError> {
+        let Some(former) = self.former_name.clone() else { return Ok(()) };
+        self.find_partitions().await?;
+        // Either can lag behind the other, and only the database has the offsets that have expired in Kafka.
+        let progress = Progress { stored: stored.clone(), ..Progress::default() };
+        let committed = self.offsets_of(&former).await?;
+        let next =
+            |partition: &Partition| Some((partition.clone(), progress.expected(partition, &committed)?));
+        let next = self.partitions.iter().filter_map(next).collect();
+        let database = self.database;
+        let copy = move |group: &Group| group.start_at(next, database);
+        Group::with(&self.kafka.client, &self.group, &self.partitions, copy).await
+    }
+
+    async fn starting_over(&mut self, partitions: BTreeSet<String>) -> Result<BTreeSet<String>, SourceError> {
+        self.find_partitions().await?;
+        let committed = self.offsets_of(&self.group).await?;
+        let unread = self.partitions.iter().filter(|partition| !committed.contains_key(partition));
+        let names = unread.map(|(topic, number)| partition_name(topic, *number));
+        Ok(names.filter(|name| partitions.contains(name)).collect())
+    }
+
+    fn set_database(&mut self, id: u64) {
+        self.database = Some(id);
+    }
+
     async fn connect(&mut self, positions: &Positions) -> Result<(), SourceError> {
         // Keep the member if possible. The client reconnects by itself, and a new member would have to wait until the
         // old one has expired.
         if self.progress.is_stale || self.member.as_ref().is_some_and(|member| member.is_broken()) {
             self.disconnect().await;
         }
-        if self.kafka.declares {
-            topics::create(&self.kafka.client, &self.topics).await?;
-        }
-        self.check_topics().await?;
+        self.find_partitions().await?;
         if self.member.is_none() {
+            if let Some(database) = self.database {
+                let stored = positions.clone();
+                let claim = move |group: &Group| group.claim(database, &stored);
+                Group::with(&self.kafka.client, &self.group, &self.partitions, claim).await?;
+            }
             let member = Member::join(&self.kafka.client, &self.group, &self.topics);
             self.member = Some(Arc::new(member.map_err(|error| match error {
                 KafkaError::Subscription(_) => SourceError::rejected(error),
@@ -214,12 +289,13 @@ impl Source for Subscription {
 
     async fn acknowledge(&mut self) -> Result<(), SourceError> {
         let partitions = distinct(self.progress.uncommitted.keys());
-        let committed = self.committed(&partitions).await?;
+        let committed = self.committed(&partitions).await?.offsets;
         let next = std::mem::take(&mut self.progress.uncommitted);
         // Commit a partition's first offset synchronously, because only the loss of a known offset can be detected.
         let mode = if committed.len() == partitions.len() { CommitMode::Async } else { CommitMode::Sync };
         // If the commit fails, `behind` retries it. At worst, the messages are redelivered and deduplicated.
-        if self.member()?.commit(&next, mode).await.is_ok() && matches!(mode, CommitMode::Sync) {
+        if self.member()?.commit(&next, self.database, mode).await.is_ok() && matches!(mode, CommitMode::Sync)
+        {
             self.committed(&partitions).await?;
         }
         Ok(())
@@ -237,7 +313,8 @@ impl Source for Subscription {
     async fn behind(&mut self) -> Result<u64, SourceError> {
         let member = self.member()?;
         let (partitions, read) = member.positions()?;
-        let committed = self.committed(&partitions).await?;
+        let all = distinct(self.partitions.iter().chain(&partitions));
+        let Committed { offsets: committed, databases } = self.committed(&all).await?;
         let first = member.bounds(&partitions, Offset::Beginning).await?;
         let is_settled = self.progress.buffered.is_empty() && self.progress.uncommitted.is_empty();
         let mut behind = 0;
@@ -248,7 +325,12 @@ impl Source for Subscription {
             behind += end.saturating_sub(next);
             // Deleted messages can still be in the client's buffer.
             let is_certain = self.progress.is_idle || reached >= Some(first);
-            if is_settled && is_certain && next <= end && Some(&next) != committed.get(&partition) {
+            let lacks_id = self.database.is_some() && !databases.contains_key(&partition);
+            if is_settled
+                && is_certain
+                && next <= end
+                && (lacks_id || Some(&next) != committed.get(&partition))
+            {
                 let expected = self.progress.expected(&partition, &committed).max(reached);
                 self.record_missed(&partition, expected.unwrap_or(first), first);
                 self.progress.move_to(partition, next);

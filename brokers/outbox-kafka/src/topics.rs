@@ -10,6 +10,12 @@ use rdkafka::{
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::{Instant, sleep};
 
+/// The problem of a topic whose configuration the login may not read, and its remedy.
+const UNREADABLE: (&str, &str) = (
+    "this login may not read its settings, which could lose messages",
+    "allow `DescribeConfigs` for the topic, or check them yourself and call `.accept_loss(...)`",
+);
+
 /// Returns whether `name` is a valid topic name.
 pub(crate) fn is_name(name: &str) -> bool {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
@@ -77,8 +83,11 @@ pub(crate) async fn problems(
                     topic.into_iter().flat_map(MetadataTopic::partitions).map(|part| part.replicas().len());
                 let replicas = replicas.min();
                 let config = config(client, name).await?;
-                unread = unread.or(config.is_empty().then_some(name));
-                loss_risk(metadata.brokers().len(), replicas, &config)
+                let risk = loss_risk(metadata.brokers().len(), replicas, &config);
+                // No permission would let a client with tokens read the settings.
+                let has_tokens = client.callbacks.tokens.is_some();
+                unread = unread.or(has_tokens.then_some(name));
+                risk.or((config.is_empty() && !has_tokens).then_some(UNREADABLE))
             }
         };
         problems.extend(problem.map(|(problem, remedy)| DestinationProblem {
@@ -89,7 +98,7 @@ pub(crate) async fn problems(
     }
     match unread {
         Some(name) if problems.is_empty() => Err(PublishError::rejected(format!(
-            "this login can't read the settings of topic {name:?}; check them yourself, then call `.accept_loss({name:?})`"
+            "a client with tokens can't read the settings of topic {name:?}; check them yourself, then call `.accept_loss({name:?})`"
         ))),
         _ => Ok(problems),
     }

@@ -96,17 +96,13 @@ mod mailer {
         Ok(())
     }
 
-    /// The other events of the stream. Any further event without a handler raises an alert.
-    const UNUSED: &[&str] = &["orders.order-shipped"];
-
     pub async fn run(directory: &str, stream: &str) -> Result<(), AnyError> {
         let db = database(directory, "mailer").await?;
         create_table(&db, Entity).await?;
         let orders = nats()?.subscribe("mailer", stream);
         let options = StartOptions::new().consume_with(orders, ["mail.confirm-order"], |consumer| {
-            consumer.read_with(|message| {
-                Ok(Some(message.event()?).filter(|event| !UNUSED.contains(&&*event.event_type)))
-            })
+            // The other events of the stream. Any further event without a handler raises an alert.
+            consumer.ignore_events(["orders.order-shipped"])
         });
         Ok(options.start(&db).await?.shutdown_on(stop_signal()).await?)
     }

@@ -11,7 +11,7 @@ use async_nats::{
 };
 use outbox_core::{
     publish::{PUBLISH_TIMEOUT, PublishError},
-    spi::{HIDDEN_ADDRESS, without_login},
+    spi::without_login,
 };
 use std::{
     collections::BTreeMap,
@@ -145,16 +145,18 @@ pub(crate) fn with_login(options: ConnectOptions, servers: &[ServerAddr]) -> Con
     }
 }
 
-/// Formats the server addresses without credentials, for errors and logs. Returns a placeholder if `list` is too
-/// ambiguous to remove them safely.
-pub(crate) fn names(list: &str, servers: &[ServerAddr]) -> String {
-    // If a part has an `@` but no scheme, the comma before it may belong to a password.
-    let continues = |address: &str| address.contains('@') && !address.contains("://");
-    if list.split(',').skip(1).any(continues)
-        || list.split(',').any(|address| without_login(address.trim()).is_none())
-    {
-        return HIDDEN_ADDRESS.to_owned();
-    }
-    let names: Vec<_> = servers.iter().map(|server| format!("{}:{}", server.host(), server.port())).collect();
-    names.join(", ")
+/// Parses a list of addresses, with their credentials. Returns `None` if one is invalid, or if a part of a password could be taken for
+/// a host, which the client logs.
+pub(crate) fn parse(list: &str) -> Option<Vec<ServerAddr>> {
+    let parse_one = |(index, address): (usize, &str)| {
+        // If a part has an `@` but no scheme, the comma before it may belong to a password.
+        let continues = index > 0 && address.contains('@') && !address.contains("://");
+        without_login(address).filter(|_| !continues).and(address.parse().ok())
+    };
+    list.split(',').map(str::trim).enumerate().map(parse_one).collect()
+}
+
+/// Returns an address without its credentials and parameters, because the client logs the addresses that it is given.
+pub(crate) fn without_secrets(server: &ServerAddr) -> Option<ServerAddr> {
+    format!("{}://{}", server.scheme(), without_login(server.as_url_str())?).parse().ok()
 }

@@ -70,6 +70,11 @@ impl Cursor {
             .into()
     }
 
+    /// Whether a stored position has the key `{stream}@{creation time}`.
+    pub(crate) fn is_key_of(stream: &str, key: &str) -> bool {
+        key.rsplit_once('@').is_some_and(|(name, _)| name == stream)
+    }
+
     pub(crate) fn has_received(&self, sequence: u64, time: u64) -> bool {
         sequence < self.next && time <= self.time
     }

@@ -18,7 +18,7 @@ use async_nats::{
 };
 use connection::Connection;
 use outbox_core::{
-    publish::{DestinationProblem, Outgoing, PUBLISH_TIMEOUT, PublishError, Publisher},
+    publish::{DestinationProblem, Order, Outgoing, PUBLISH_TIMEOUT, PublishError, Publisher},
     spi::Cached,
 };
 use std::{collections::BTreeSet, fmt, sync::Arc};
@@ -27,8 +27,9 @@ use tokio::time::timeout;
 /// Publishes events to the streams of a NATS server, and receives them. Clones share the connection.
 #[derive(Clone)]
 pub struct Nats {
+    /// The addresses without credentials, which are in `options`.
     servers: Arc<[ServerAddr]>,
-    /// The server addresses without credentials, for errors and `Debug` output.
+    /// The hosts and ports, for errors and `Debug` output.
     names: Arc<str>,
     options: ConnectOptions,
     origin: tls::Origin,
@@ -62,16 +63,19 @@ impl Nats {
     ///
     /// If an address is invalid.
     pub fn with_options(servers: &str, options: ConnectOptions) -> Result<Self, PublishError> {
-        let parsed: Result<Arc<[_]>, _> = servers.split(',').map(|server| server.trim().parse()).collect();
-        // The error could contain a part of the password.
-        let parsed = parsed.map_err(|_| {
+        // The parser's error could contain a part of the password.
+        let invalid = || {
             PublishError::rejected(
-                "an address of a NATS server is invalid; write it like nats://127.0.0.1:4222, and percent-encode its password",
+                "an address of a NATS server is invalid; write each like nats://127.0.0.1:4222, and percent-encode its password",
             )
-        })?;
-        let names = connection::names(servers, &parsed).into();
-        let servers = parsed;
-        let options = connection::with_login(options, &servers);
+        };
+        let parsed = connection::parse(servers).ok_or_else(invalid)?;
+        let options = connection::with_login(options, &parsed);
+        let servers: Arc<[ServerAddr]> =
+            parsed.iter().map(connection::without_secrets).collect::<Option<_>>().ok_or_else(invalid)?;
+        let names: Vec<_> =
+            servers.iter().map(|server| format!("{}:{}", server.host(), server.port())).collect();
+        let names = names.join(", ").into();
         Ok(Self {
             servers,
             names,
@@ -94,6 +98,9 @@ impl Nats {
 
     /// Accepts a stream that can lose messages, for example because it is kept in memory or drops old messages when it
     /// is full. Without this, a relay doesn't publish to it, and a consumer reports the messages that it has missed.
+    ///
+    /// It also accepts a stream that the login may not inspect. If the login may not even look up the stream of a subject, one
+    /// call accepts all subjects.
     #[must_use]
     pub fn accept_loss(mut self, stream: &str) -> Self {
         self.lossy.insert(stream.to_owned());
@@ -179,10 +186,26 @@ impl Publisher for Nats {
         let connection = self.connection().await?;
         let mut problems = Vec::new();
         for subject in destinations {
-            problems.extend(streams::check(&connection, subject, self.declares, &self.lossy).await?);
+            match streams::check(&connection, subject, self.declares, &self.lossy).await {
+                Err(PublishError::Rejected(denial)) => problems.push(streams::unchecked(subject, &denial)),
+                found => problems.extend(found?),
+            }
         }
         streams::add_remedies(&mut problems);
         Ok(problems)
+    }
+
+    /// Returns the streams of the subjects, because a stream keeps the order across its subjects.
+    async fn order_of(&self, subjects: &[String]) -> Result<Order, PublishError> {
+        if subjects.len() < 2 {
+            return Ok(Order::KEPT);
+        }
+        let connection = self.connection().await?;
+        let mut names = BTreeSet::new();
+        for subject in subjects {
+            names.extend(streams::name_of(&connection, subject, self.declares).await?);
+        }
+        Ok(Order::Within(names))
     }
 
     fn is_valid_destination(&self, name: &str) -> bool {

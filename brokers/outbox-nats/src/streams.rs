@@ -10,6 +10,7 @@ use outbox_core::publish::{DestinationProblem, PublishError};
 use std::{
     collections::{BTreeMap, BTreeSet},
     error::Error,
+    fmt::Display,
     time::Duration,
 };
 use tokio::time::timeout;
@@ -59,7 +60,12 @@ pub(crate) async fn check(
     if connection.safe.contains(subject) {
         return Ok(None);
     }
-    let name = match connection.api_request("STREAM.NAMES", context.stream_by_subject(subject)).await? {
+    let found = match connection.api_request("STREAM.NAMES", context.stream_by_subject(subject)).await {
+        // The subject's stream is unknown, so it can be any that was accepted.
+        Err(PublishError::Rejected(_)) if !lossy.is_empty() => return Ok(None),
+        found => found?,
+    };
+    let name = match found {
         Ok(name) => name,
         Err(error) => match error.kind() {
             GetStreamByNameErrorKind::NotFound if declares => {
@@ -98,6 +104,30 @@ pub(crate) async fn check(
         problem: format!("its stream {name:?} can lose messages: {reason}"),
         remedy: format!("{remedy}, or call `.accept_loss({name:?})`"),
     }))
+}
+
+/// Returns the problem of a subject whose check the login isn't permitted to make.
+pub(crate) fn unchecked(subject: &str, denial: &impl Display) -> DestinationProblem {
+    DestinationProblem {
+        destination: subject.to_owned(),
+        problem: format!("its stream could lose messages, and can't be checked: {denial}"),
+        remedy: "or check the stream yourself, and call `.accept_loss(STREAM)`".to_owned(),
+    }
+}
+
+/// Returns the name of the stream that stores a subject, or that will be created for it if `declares` is set.
+pub(crate) async fn name_of(
+    connection: &Connection,
+    subject: &str,
+    declares: bool,
+) -> Result<Option<String>, PublishError> {
+    match connection.api_request("STREAM.NAMES", connection.context().stream_by_subject(subject)).await? {
+        Ok(name) => Ok(Some(name)),
+        Err(error) if matches!(error.kind(), GetStreamByNameErrorKind::NotFound) => {
+            Ok(declares.then(|| default_config(subject).name))
+        }
+        Err(error) => Err(PublishError::unavailable(error)),
+    }
 }
 
 /// Returns whether the server confirms that no stream stores this subject. A failed lookup returns `false`.

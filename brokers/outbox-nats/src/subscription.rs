@@ -21,7 +21,12 @@ use async_nats::{
 };
 use futures_util::{FutureExt, StreamExt};
 use outbox_core::consume::{BATCH_BYTES, Jump, Position, Positions, Received, Source, SourceError};
-use std::{collections::VecDeque, fmt, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeSet, VecDeque},
+    fmt,
+    sync::Arc,
+    time::Duration,
+};
 
 /// The maximum number of messages in one pull request.
 const MAX_PULL_MESSAGES: usize = 500;
@@ -40,6 +45,7 @@ const FETCH_AFTER_FAILURES: u32 = 2;
 pub struct Subscription {
     nats: Nats,
     name: String,
+    former_name: Option<String>,
     stream: String,
     open: Option<Box<Open>>,
     /// The number of receive failures since the last received message.
@@ -82,7 +88,22 @@ enum Start {
 
 impl Subscription {
     pub(crate) fn new(nats: Nats, name: &str, stream: &str) -> Self {
-        Self { nats, name: name.to_owned(), stream: stream.to_owned(), open: None, failures: 0 }
+        Self {
+            nats,
+            name: name.to_owned(),
+            former_name: None,
+            stream: stream.to_owned(),
+            open: None,
+            failures: 0,
+        }
+    }
+
+    /// Names the subscription before a rename, so that it continues where that one has stopped. Without this, it begins with the
+    /// oldest message, which is refused once rows were purged. It has no effect if the new name has already been used.
+    #[must_use]
+    pub fn formerly(mut self, name: &str) -> Self {
+        self.former_name = Some(name.to_owned());
+        self
     }
 
     fn open(&mut self) -> Result<&mut Open, SourceError> {
@@ -220,6 +241,18 @@ impl Open {
 impl Source for Subscription {
     fn name(&self) -> &str {
         &self.name
+    }
+
+    fn former_name(&self) -> Option<&str> {
+        self.former_name.as_deref()
+    }
+
+    async fn starting_over(
+        &mut self,
+        mut partitions: BTreeSet<String>,
+    ) -> Result<BTreeSet<String>, SourceError> {
+        partitions.retain(|partition| Cursor::is_key_of(&self.stream, partition));
+        Ok(partitions)
     }
 
     async fn connect(&mut self, positions: &Positions) -> Result<(), SourceError> {

@@ -66,6 +66,8 @@ enum Incoming {
 pub(crate) struct Link {
     outgoing: mpsc::UnboundedSender<AMQPFrame>,
     incoming: mpsc::UnboundedReceiver<Incoming>,
+    /// The server's major version, if it names one.
+    pub(crate) version: Option<u32>,
     /// The I/O task that owns the socket. Dropping the link aborts the task, which closes the socket.
     _task: JoinSet<()>,
 }
@@ -98,7 +100,7 @@ impl Link {
             };
             drop(arrived.send(Incoming::End(error)));
         });
-        let mut link = Self { outgoing, incoming, _task: task };
+        let mut link = Self { outgoing, incoming, version: None, _task: task };
         link.log_in(uri, heartbeat).await?;
         link.open_channel().await?;
         Ok(link)
@@ -111,12 +113,15 @@ impl Link {
         let mechanism = uri.query.auth_mechanism.unwrap_or_default();
         loop {
             let response = match self.response().await? {
-                Class::Connection(Method::Start(_)) => Method::StartOk(StartOk {
-                    client_properties: client_properties(),
-                    mechanism: mechanism.to_string().into(),
-                    response: login.try_sasl_auth_string(mechanism).map_err(lost)?,
-                    locale: "en_US".into(),
-                }),
+                Class::Connection(Method::Start(start)) => {
+                    self.version = major_version(&start.server_properties);
+                    Method::StartOk(StartOk {
+                        client_properties: client_properties(),
+                        mechanism: mechanism.to_string().into(),
+                        response: login.try_sasl_auth_string(mechanism).map_err(lost)?,
+                        locale: "en_US".into(),
+                    })
+                }
                 Class::Connection(Method::Secure(_)) => {
                     Method::SecureOk(SecureOk { response: login.rabbit_cr_demo_answer() })
                 }
@@ -207,6 +212,10 @@ impl Link {
     }
 }
 
+fn major_version(server: &FieldTable) -> Option<u32> {
+    server.inner().get("version")?.as_long_string()?.to_string().split('.').next()?.parse().ok()
+}
+
 fn client_properties() -> FieldTable {
     let mut properties = FieldTable::default();
     let mut capabilities = FieldTable::default();
@@ -259,7 +268,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 
     /// Reads the content that follows a `basic.deliver`.
     async fn message(&mut self, arguments: &[u8], buffer: Arc<Semaphore>) -> io::Result<Incoming> {
-        let (tag, exchange) = delivery(arguments).ok_or_else(malformed)?;
+        let (tag, redelivered, exchange) = delivery(arguments).ok_or_else(malformed)?;
         let header = self.next(constants::FRAME_HEADER).await?;
         // Skip the class id and the weight at the start of the content header.
         let mut rest = header.get(4..).ok_or_else(malformed)?;
@@ -271,7 +280,9 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         while body.len() < size {
             body.append(&mut self.next(constants::FRAME_BODY).await?);
         }
-        Ok(Incoming::Message(tag, Box::new(properties::read(&exchange, rest, body)), permit))
+        let mut message = properties::read(&exchange, rest, body);
+        message.redelivered = redelivered;
+        Ok(Incoming::Message(tag, Box::new(message), permit))
     }
 
     /// Reads the next frame that isn't a heartbeat, and returns its payload. Fails unless the frame type is `expected`.
@@ -294,12 +305,12 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 }
 
-/// Parses the delivery tag and the exchange from the arguments of `basic.deliver`. The routing key that follows isn't
-/// parsed, because it can contain arbitrary bytes.
-fn delivery(mut arguments: &[u8]) -> Option<(u64, String)> {
+/// Parses the delivery tag, the flag `redelivered` and the exchange from the arguments of `basic.deliver`. The routing key that
+/// follows isn't parsed, because it can contain arbitrary bytes.
+fn delivery(mut arguments: &[u8]) -> Option<(u64, bool, String)> {
     let rest = &mut arguments;
     let _consumer = length_prefixed(rest, 1)?;
     let tag = number(rest, 8)?;
-    let _redelivered = number(rest, 1)?;
-    Some((tag, bytes_as_text(length_prefixed(rest, 1)?)))
+    let redelivered = number(rest, 1)? != 0;
+    Some((tag, redelivered, bytes_as_text(length_prefixed(rest, 1)?)))
 }

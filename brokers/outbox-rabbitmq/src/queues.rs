@@ -14,8 +14,27 @@ pub(crate) const NOT_FOUND: u16 = 404;
 pub(crate) const RESOURCE_LOCKED: u16 = 405;
 pub(crate) const PRECONDITION_FAILED: u16 = 406;
 
-/// The default `x-delivery-limit` of quorum queues in RabbitMQ 4.
-const DEFAULT_DELIVERY_LIMIT: i64 = 20;
+/// The lowest `x-delivery-limit` that is accepted. Each restart or reconnection of a consumer that can't store uses one delivery, so
+/// this outlasts a day with one every ten seconds.
+const MIN_DELIVERY_LIMIT: i64 = 10_000;
+
+const DEFAULT_LIMIT: (&str, &str) = (
+    "it has no `x-delivery-limit`, so RabbitMQ deletes a message that this service fails to store in 20 redeliveries. Policies are \
+     invisible to a consumer, so accept the queue if one sets a high `delivery-limit` or a `dead-letter-exchange`",
+    "otherwise create it with a limit of 2147483647 or with an `x-dead-letter-exchange`",
+);
+
+/// Of an argument and a policy, the lower limit applies.
+const LOW_LIMIT: (&str, &str) = (
+    "its `x-delivery-limit` deletes messages that this service repeatedly fails to store, and no policy can raise it. Policies are \
+     invisible to a consumer, so accept the queue if one sets a `dead-letter-exchange`",
+    "otherwise create it with a limit of 2147483647 or with an `x-dead-letter-exchange`",
+);
+
+pub(crate) const UNKNOWN: (&str, &str) = (
+    "its settings can't be read, and since RabbitMQ 4 a quorum queue deletes a message after 20 redeliveries by default",
+    "give the login the permission to configure the queue, shorten a very long name, or check its arguments and policies yourself",
+);
 
 /// The maximum number of declarations that are tried to discover a queue's settings. It exceeds the number of arguments
 /// that a queue can have.
@@ -111,8 +130,13 @@ fn correct(guess: &mut Declare, refusal: &str) -> Option<()> {
     Some(())
 }
 
+/// Whether the server limits the deliveries of a quorum queue that has no `x-delivery-limit`.
+pub(crate) fn has_default_limit(link: &Link) -> bool {
+    link.version.is_none_or(|major| major >= 4)
+}
+
 /// Returns how a queue can silently lose messages, and the remedy, or `None` if no risk is found.
-pub(crate) fn loss_risk(queue: &Declare) -> Option<(&'static str, &'static str)> {
+pub(crate) fn loss_risk(queue: &Declare, has_default_limit: bool) -> Option<(&'static str, &'static str)> {
     let has = |name: &str| queue.arguments.contains_key(name);
     let is = |name: &str, value: &str| {
         queue.arguments.inner().get(name) == Some(&AMQPValue::LongString(value.into()))
@@ -120,6 +144,11 @@ pub(crate) fn loss_risk(queue: &Declare) -> Option<(&'static str, &'static str)>
     // A quorum queue treats `reject-publish-dlx` like `drop-head`.
     let rejects = is("x-overflow", "reject-publish")
         || (is("x-overflow", "reject-publish-dlx") && !is("x-queue-type", "quorum"));
+    let limit_risk = match queue.arguments.inner().get("x-delivery-limit") {
+        // A negative limit means none.
+        Some(limit) => matches!(limit, AMQPValue::LongLongInt(0..MIN_DELIVERY_LIMIT)).then_some(LOW_LIMIT),
+        None => (has_default_limit && is("x-queue-type", "quorum")).then_some(DEFAULT_LIMIT),
+    };
     if is("x-queue-type", "stream") {
         Some(STREAM)
     } else if queue.auto_delete {
@@ -137,11 +166,7 @@ pub(crate) fn loss_risk(queue: &Declare) -> Option<(&'static str, &'static str)>
         ))
     } else if has("x-message-ttl") {
         Some(("`x-message-ttl` deletes messages that wait", "give it an `x-dead-letter-exchange`"))
-    } else if let Some(AMQPValue::LongLongInt(0..DEFAULT_DELIVERY_LIMIT)) =
-        queue.arguments.inner().get("x-delivery-limit")
-    {
-        Some(("`x-delivery-limit` deletes messages after a few restarts of this service", "raise the limit"))
     } else {
-        None
+        limit_risk
     }
 }

@@ -138,20 +138,33 @@ impl Subscription {
     /// the subscribed queue can lose messages, unless that loss is accepted.
     async fn start(&mut self, link: &mut Link) -> Result<(), SourceError> {
         let queue = short_string("queue", &self.queue)?;
+        // A new instance must fail its start while the old one is still receiving. One on standby has passed that check, and
+        // repeats it only when it takes over, because a check can write to our log and to the server's.
+        let is_on_standby = self.standbys > 0;
+        if !is_on_standby {
+            self.refuse_loss(link, &queue).await?;
+        }
         let lock = short_string("queue", &format!("{}.receiver", self.queue))?;
         match queues::declare(link, Declare { queue: lock, exclusive: true, ..Declare::default() }).await {
             Err(LinkError::Refused(RESOURCE_LOCKED, _)) => return Err(SourceError::Standby),
             locked => locked?,
         };
+        if is_on_standby {
+            self.refuse_loss(link, &queue).await?;
+        }
+        Ok(consume(link, self.prefetch, Consume { queue, ..Consume::default() }).await?)
+    }
+
+    async fn refuse_loss(&mut self, link: &mut Link, queue: &ShortString) -> Result<(), SourceError> {
         if !self.accepts_loss
-            && let Some((problem, remedy)) = self.loss_risk(link, &queue).await?
+            && let Some((problem, remedy)) = self.loss_risk(link, queue).await?
         {
             return Err(SourceError::rejected(format!(
                 "queue {:?} can lose messages: {problem}; {remedy}, or call `.accept_loss()` on the subscription",
                 self.queue
             )));
         }
-        Ok(consume(link, self.prefetch, Consume { queue, ..Consume::default() }).await?)
+        Ok(())
     }
 
     async fn loss_risk(
@@ -162,7 +175,10 @@ impl Subscription {
         let guess = self.settings.take().unwrap_or_else(|| queues::recommended(queue));
         self.settings = queues::settings(link, guess).await?;
         if let Some(settings) = &self.settings {
-            return Ok(queues::loss_risk(settings));
+            return Ok(queues::loss_risk(settings, queues::has_default_limit(link)));
+        }
+        if queues::has_default_limit(link) {
+            return Ok(Some(queues::UNKNOWN));
         }
         tracing::warn!(
             queue = self.queue,

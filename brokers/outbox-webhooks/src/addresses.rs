@@ -1,14 +1,9 @@
 //! Prevents server-side request forgery (SSRF): keeps requests out of the network in which the service runs.
 
 use crate::{BoxError, urls};
-use std::{
-    net::{IpAddr, Ipv4Addr, SocketAddr},
-    sync::Arc,
-};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use tokio::net::{TcpSocket, lookup_host};
 use url::Url;
-
-pub(crate) type Allowed = Arc<dyn Fn(IpAddr) -> bool + Send + Sync>;
 
 /// The IANA special-purpose IPv4 ranges that aren't globally reachable, as network address and prefix length.
 const NON_PUBLIC_IPV4_RANGES: [([u8; 4], u32); 15] = [
@@ -61,7 +56,7 @@ pub(crate) enum Refused {
     /// None of the host's addresses is allowed. Holds the first of them.
     #[error("its address {0} isn't public; if that is intended, pass it to `Webhooks::allow`")]
     Address(IpAddr),
-    #[error("it isn't encrypted; begin its URL with https://")]
+    #[error("it isn't encrypted; begin its URL with https://, or call `Webhooks::allow_http`")]
     Unencrypted,
 }
 
@@ -69,7 +64,7 @@ pub(crate) enum Refused {
 /// prevents DNS rebinding.
 pub(crate) async fn resolve(
     url: &Url,
-    is_allowed: impl Fn(IpAddr) -> bool,
+    admit: impl Fn(IpAddr) -> Result<(), Refused>,
 ) -> Result<Vec<SocketAddr>, BoxError> {
     let port = url.port_or_known_default().unwrap_or_default();
     let found: Vec<_> = if let Some(address) = urls::address(url) {
@@ -81,9 +76,9 @@ pub(crate) async fn resolve(
         found.map_err(|error| TcpSocket::new_v4().err().unwrap_or(error))?.collect()
     };
     let (allowed, refused): (Vec<_>, Vec<_>) =
-        found.into_iter().partition(|address| is_allowed(address.ip()));
-    match refused.first() {
-        Some(address) if allowed.is_empty() => Err(Refused::Address(address.ip()).into()),
+        found.into_iter().partition(|address| admit(address.ip()).is_ok());
+    match refused.iter().find_map(|address| admit(address.ip()).err()) {
+        Some(reason) if allowed.is_empty() => Err(reason.into()),
         _ => Ok(allowed),
     }
 }

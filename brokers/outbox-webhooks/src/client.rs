@@ -3,9 +3,10 @@
 
 use crate::{
     BoxError, Endpoint, WebhookError,
-    addresses::{Allowed, Refused, is_public, resolve},
+    addresses::{Refused, resolve},
     connect::Connector,
     connection::Connection,
+    policy::Policy,
     pool::{Pool, PoolPermit},
     proxy::{Proxy, ProxyError},
     urls,
@@ -33,8 +34,7 @@ const OUT_OF_DESCRIPTORS_CODES: &[i32] = if cfg!(windows) { &[10_024] } else { &
 
 pub(crate) struct Settings {
     pub(crate) timeout: Duration,
-    pub(crate) allowed: Allowed,
-    pub(crate) https_only: bool,
+    pub(crate) policy: Policy,
     pub(crate) authorities: Option<String>,
     pub(crate) proxy: Option<String>,
     /// The connection pool, shared by all clients that are built from these settings.
@@ -45,8 +45,7 @@ impl Default for Settings {
     fn default() -> Self {
         Self {
             timeout: Duration::from_secs(15),
-            allowed: Arc::new(is_public),
-            https_only: false,
+            policy: Policy::default(),
             authorities: None,
             proxy: None,
             pool: Pool::new(256),
@@ -56,7 +55,7 @@ impl Default for Settings {
 
 impl Settings {
     pub(crate) fn client(&self) -> Result<Client, WebhookError> {
-        let Self { timeout, allowed, https_only, authorities, proxy, pool } = self;
+        let Self { timeout, policy, authorities, proxy, pool } = self;
         if timeout.is_zero() || *timeout > Duration::from_hours(1) {
             return Err(WebhookError(format!(
                 "the timeout of webhooks must be more than zero and at most 1 h; it is {timeout:?}"
@@ -65,22 +64,14 @@ impl Settings {
         if pool.limit == 0 {
             return Err(WebhookError("`Webhooks::max_connections` must be at least 1".to_owned()));
         }
-        let connector = Connector::new(allowed.clone(), authorities.as_deref(), proxy.as_deref())?;
-        Ok(Client {
-            connector,
-            pool: pool.clone(),
-            allowed: allowed.clone(),
-            https_only: *https_only,
-            timeout: *timeout,
-        })
+        let connector = Connector::new(policy.clone(), authorities.as_deref(), proxy.as_deref())?;
+        Ok(Client { connector, pool: pool.clone(), timeout: *timeout })
     }
 }
 
 pub(crate) struct Client {
     connector: Connector,
     pool: Arc<Pool>,
-    allowed: Allowed,
-    https_only: bool,
     timeout: Duration,
 }
 
@@ -115,7 +106,9 @@ impl NoResponse {
             Self::Refused(Refused::Address(_)) => {
                 "its address isn't public; use one that the internet can reach".to_owned()
             }
-            Self::Refused(refused) => refused.to_string(),
+            Self::Refused(Refused::Unencrypted) => {
+                "it isn't encrypted; begin its URL with https://".to_owned()
+            }
             Self::Failed(text) => text.clone(),
         }
     }
@@ -150,11 +143,7 @@ pub(crate) struct Message<'a> {
 impl Client {
     /// Checks that the URL's scheme and its literal IP address, if any, are allowed. Doesn't resolve names.
     fn admit(&self, url: &Url) -> Result<(), Refused> {
-        if self.https_only && url.scheme() != "https" {
-            return Err(Refused::Unencrypted);
-        }
-        let refused = urls::address(url).filter(|address| !(self.allowed)(*address));
-        refused.map_or(Ok(()), |address| Err(Refused::Address(address)))
+        self.connector.policy.admit_url(url, self.connector.proxy.is_some())
     }
 
     /// Checks that a request to `url` would be allowed, without connecting. Resolves the host unless a proxy is
@@ -164,7 +153,8 @@ impl Client {
         if self.connector.proxy.is_some() {
             return Ok(());
         }
-        let found = timeout(self.timeout, resolve(url, &*self.allowed)).await;
+        let admit = |address| self.connector.policy.admit_address(url, address);
+        let found = timeout(self.timeout, resolve(url, admit)).await;
         match found.map_err(BoxError::from).and_then(|found| found) {
             Ok(_) => Ok(()),
             Err(error) => Err(error.downcast().map_or_else(

@@ -2,8 +2,9 @@
 
 use crate::{
     BoxError, WebhookError,
-    addresses::{Allowed, resolve},
+    addresses::resolve,
     connection::Connection,
+    policy::Policy,
     proxy::{Proxy, ProxyError},
     urls,
 };
@@ -25,13 +26,13 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 pub(crate) struct Connector {
     tls: TlsConnector,
-    allowed: Allowed,
+    pub(crate) policy: Policy,
     pub(crate) proxy: Option<Proxy>,
 }
 
 impl Connector {
     pub(crate) fn new(
-        allowed: Allowed,
+        policy: Policy,
         authorities: Option<&str>,
         proxy: Option<&str>,
     ) -> Result<Self, WebhookError> {
@@ -44,18 +45,18 @@ impl Connector {
         let proxy = proxy.map(|text| read(text).ok_or_else(invalid)).transpose()?;
         let tls = tls_config(authorities, None)
             .map_err(|error| WebhookError(format!("cannot set up TLS for webhooks: {error}")))?;
-        Ok(Self { tls: Arc::new(tls).into(), allowed, proxy })
+        Ok(Self { tls: Arc::new(tls).into(), policy, proxy })
     }
 
     /// Opens a connection to the server of `url`, through the proxy if there is one. `limit` is the timeout of the
     /// whole request.
     pub(crate) async fn connect(&self, url: &Url, limit: Duration) -> Result<Connection, BoxError> {
         let Some(proxy) = &self.proxy else {
-            let socket = dial(resolve(url, &*self.allowed).await?).await?;
+            let socket = dial(resolve(url, |address| self.policy.admit_address(url, address)).await?).await?;
             return Ok(Connection::over(TokioIo::new(self.secure(socket, url).await?)).await?);
         };
         let to_proxy = async {
-            let socket = dial(resolve(&proxy.url, |_| true).await?).await?;
+            let socket = dial(resolve(&proxy.url, |_| Ok(())).await?).await?;
             self.secure(socket, &proxy.url).await
         };
         // Time out before the request does, so that an unreachable proxy isn't blamed on the endpoint.

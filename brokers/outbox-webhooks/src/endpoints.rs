@@ -13,6 +13,10 @@ use std::{collections::BTreeMap, future::ready};
 pub trait Endpoints: Send + Sync + 'static {
     /// Returns the ids of the endpoints that should receive an event. Choose them by its name, headers or payload.
     ///
+    /// It is called again before a request is retried, replayed or resent, or sent after a wait. If the result then lacks the
+    /// endpoint, the request becomes a dead letter, because the id may have passed to another customer. That call gets the event as
+    /// the request has stored it, without the attribute `causationid`.
+    ///
     /// # Errors
     ///
     /// Any error of your implementation. The relay retries unless it is `terminal`.

@@ -51,4 +51,8 @@ impl<S: InboundStore + Clone, E: Endpoints> Publisher for FanOut<S, E> {
     async fn check(&self, _: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
         Ok(Vec::new())
     }
+
+    fn is_local(&self) -> bool {
+        true
+    }
 }

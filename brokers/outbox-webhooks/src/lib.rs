@@ -10,6 +10,7 @@ mod endpoints;
 mod fan_out;
 mod locks;
 mod lookups;
+mod policy;
 mod pool;
 mod portal;
 mod proxy;
@@ -38,6 +39,7 @@ use outbox_core::{
     consume::InboundStore,
     publish::{Outgoing, Publication, PublishError},
 };
+use policy::PlainHttp;
 use pool::Pool;
 use send::Sender;
 use std::{fmt, net::IpAddr, sync::Arc, time::Duration};
@@ -66,7 +68,7 @@ impl<S: InboundStore + Clone, E: Endpoints> Webhooks<S, E> {
     pub fn new(store: S, endpoints: E) -> Self {
         let lookups = Arc::new(Lookups::new(endpoints));
         let publication =
-            Publication::new(FAN_OUT, FanOut::new(store.clone(), lookups.clone())).to("webhooks");
+            Publication::new(FAN_OUT, FanOut::new(store.clone(), lookups.clone())).to(request::DESTINATION);
         Self {
             publication,
             store,
@@ -109,16 +111,23 @@ impl<S: InboundStore + Clone, E: Endpoints> Webhooks<S, E> {
         self
     }
 
-    /// Rejects URLs that don't begin with `https://`. [`Portal::check_url`] fails for them, and requests to them become
-    /// dead letters.
-    pub fn https_only(mut self) -> Self {
-        self.settings.https_only = true;
+    /// Accepts `http://` for public addresses too. **Payloads and logins then cross the internet in plain text.** By default,
+    /// [`Portal::check_url`] fails for such URLs, and requests to them become dead letters. It allows no further addresses.
+    pub fn allow_http(mut self) -> Self {
+        self.settings.policy.plain_http = PlainHttp::Everywhere;
         self
     }
 
-    /// Allows these addresses besides the [public](is_public) ones, for example `|address| address.is_loopback()` in a test.
+    /// Requires `https://` even for the non-public addresses that [`allow`](Self::allow) admits.
+    pub fn https_only(mut self) -> Self {
+        self.settings.policy.plain_http = PlainHttp::Nowhere;
+        self
+    }
+
+    /// Allows these addresses besides the [public](is_public) ones, for example `|address| address.is_loopback()` in a test. Their
+    /// URLs can begin with `http://`.
     pub fn allow(mut self, is_allowed: impl Fn(IpAddr) -> bool + Send + Sync + 'static) -> Self {
-        self.settings.allowed = Arc::new(move |address| is_public(address) || is_allowed(address));
+        self.settings.policy.allows = Arc::new(is_allowed);
         self
     }
 

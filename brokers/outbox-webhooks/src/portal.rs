@@ -18,7 +18,7 @@ pub struct Portal<E> {
 
 impl<E: Endpoints> Portal<E> {
     /// Checks that a URL from a customer is well-formed, uses `https` if [that is
-    /// required](crate::Webhooks::https_only), and has a host with an allowed address. The check doesn't connect. With
+    /// required](crate::Webhooks::allow_http), and has a host with an allowed address. The check doesn't connect. With
     /// a proxy, it doesn't resolve names either.
     ///
     /// Each request checks the URL again, because a name can point elsewhere later.

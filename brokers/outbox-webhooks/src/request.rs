@@ -2,13 +2,17 @@
 
 use chrono::{SecondsFormat, Utc};
 use outbox_core::{
-    DecodeError, Envelope, MessageContext, MessageId, OrderingPolicy, OutboxEvent, publish::Outgoing,
-    spi::MAX_HEADERS_BYTES,
+    DecodeError, Envelope, EventName, MessageContext, MessageId, OrderingPolicy, OutboxEvent,
+    publish::Outgoing,
+    spi::{MAX_HEADERS_BYTES, outgoing},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::time::Duration;
+
+/// The destination of the events that [`Endpoints::of_event`](crate::Endpoints::of_event) gets.
+pub(crate) const DESTINATION: &str = "webhooks";
 
 /// The name of the row header that holds the endpoint id.
 pub(crate) const ENDPOINT: &str = "webhook-endpoint";
@@ -44,7 +48,7 @@ impl OutboxEvent for WebhookRequest {
 /// retry stores no duplicate.
 pub(crate) fn row(event: &Outgoing, endpoint: &str) -> Outgoing {
     let mut row = event.clone();
-    row.key = event.key.as_ref().map(|key| format!("webhook={endpoint:?}/{key}"));
+    row.key = event.key.as_ref().map(|key| key_prefix(endpoint) + key);
     row.attributes.retain(|name, _| !["source", "partitionkey"].contains(name));
     row.attributes.entry("correlationid").or_insert_with(|| event.message_id.to_string());
     // An empty attribute counts as unset, and keeps a header such as `ce_subject` from being read in its place.
@@ -65,6 +69,27 @@ pub(crate) fn row(event: &Outgoing, endpoint: &str) -> Outgoing {
     row.headers.extend(headers.map(|(name, value)| (name.to_owned(), value)));
     trim_headers(&mut row);
     row
+}
+
+fn key_prefix(endpoint: &str) -> String {
+    format!("webhook={endpoint:?}/")
+}
+
+/// Restores the event from which [`row`] has built a request. Returns `None` if the row's headers are damaged.
+pub(crate) fn event(row: &MessageContext, endpoint: &str) -> Option<Outgoing> {
+    let id: MessageId = row.header(ID)?.parse().ok()?;
+    let name: EventName = row.header(EVENT)?.parse().ok()?;
+    let key = row.ordering_key().and_then(|key| key.strip_prefix(&key_prefix(endpoint)));
+    let mut event = outgoing(row, DESTINATION.to_owned(), key.map(str::to_owned));
+    event.headers.retain(|header, _| ![ENDPOINT, ID, EVENT, SINCE].contains(&header.as_str()));
+    event.attributes.remove("causationid");
+    if row.correlation_id() == row.header(ID) {
+        event.attributes.remove("correlationid");
+    }
+    let source = format!("/{}", name.name.split('.').next()?);
+    event.attributes.extend([("id", id.to_string()), ("type", name.to_string()), ("source", source)]);
+    (event.message_id, event.event) = (id, name);
+    Some(event)
 }
 
 /// Drops the largest headers inherited from the event until all headers of the row fit into their column.

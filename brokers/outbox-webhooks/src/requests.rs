@@ -3,9 +3,10 @@
 use crate::{SEND, WebhookRequest, request};
 use chrono::{DateTime, Utc};
 use outbox_core::{
-    OutboxEvent, OutboxOperator, RowId,
+    OutboxEvent, OutboxOperator,
     operate::{
-        CatchUp, CatchUpReport, HeaderFilter, ListFilter, ListRequest, OperateError, Pause, StateFilter,
+        CatchUp, CatchUpReport, HeaderFilter, ListFilter, Matches, OperateError, Pause, Repair, Repeat,
+        StateFilter,
     },
 };
 
@@ -54,7 +55,7 @@ impl<'a, S: OutboxOperator> Requests<'a, S> {
         let mut filter = self.filter(StateFilter::Replayable);
         // Without this cutoff, a replay that fails immediately would appear on a later page and be replayed again.
         filter.dead_before = Some(self.store.control(None).await?.at + chrono::TimeDelta::microseconds(1));
-        self.each(&filter, |id| self.store.replay(id, by, reason)).await
+        self.repair(&filter, Repair::Replay { repeat: Repeat::UncertainCalls, by, reason }).await
     }
 
     /// Skips all dead letters and waiting requests of the endpoint, and returns their number. A request in flight isn't
@@ -64,9 +65,9 @@ impl<'a, S: OutboxOperator> Requests<'a, S> {
     ///
     /// As [`replay`](Self::replay).
     pub async fn skip(&self, by: &str, reason: Option<&str>) -> Result<u64, OperateError> {
-        let skip = |id| self.store.skip(id, by, reason);
-        let waiting = self.each(&self.filter(StateFilter::Live), skip).await?;
-        Ok(waiting + self.each(&self.filter(StateFilter::Replayable), skip).await?)
+        let skip = Repair::Skip { by, reason };
+        let waiting = self.repair(&self.filter(StateFilter::Live), skip).await?;
+        Ok(waiting + self.repair(&self.filter(StateFilter::Replayable), skip).await?)
     }
 
     /// Resends, in order, the requests that were sent or dropped since `since` and haven't been purged. This is a
@@ -83,6 +84,7 @@ impl<'a, S: OutboxOperator> Requests<'a, S> {
     ) -> Result<CatchUpReport, OperateError> {
         let mut request = CatchUp::new(SEND, since);
         request.header = Some(&self.header);
+        request.repeat = true;
         self.store.catch_up(&request, by, reason).await
     }
 
@@ -104,27 +106,20 @@ impl<'a, S: OutboxOperator> Requests<'a, S> {
         self.store.resume(&Pause::Header(self.header.clone())).await
     }
 
-    /// Applies `act` to each matching row, oldest first, and returns the number of successes. Skips rows that a relay
-    /// or another operator has changed meanwhile.
-    async fn each<T, F>(&self, filter: &ListFilter, act: impl Fn(RowId) -> F) -> Result<u64, OperateError>
-    where
-        F: Future<Output = Result<T, OperateError>>,
-    {
-        let mut request = ListRequest { limit: ListRequest::MAX_LIMIT, ..ListRequest::new(filter) };
+    /// Applies an action to all matching rows, oldest first, and returns the number of successes. Leaves out rows that a
+    /// relay or another operator has changed meanwhile.
+    async fn repair(&self, filter: &ListFilter, repair: Repair<'_>) -> Result<u64, OperateError> {
+        let mut matches = Matches::new(filter);
         let mut done = 0;
-        loop {
-            let page = self.store.list(&request).await?;
-            for row in page.rows {
-                match act(row.id).await {
+        while let Some(batch) = matches.next(self.store).await? {
+            for report in self.store.repair(repair, &batch.ids()).await? {
+                match report.result {
                     Ok(_) => done += 1,
                     Err(OperateError::State { .. } | OperateError::NotFound(_)) => {}
                     Err(error) => return Err(error),
                 }
             }
-            request.after = page.next;
-            if page.next.is_none() {
-                return Ok(done);
-            }
         }
+        Ok(done)
     }
 }

@@ -18,6 +18,8 @@ use outbox_core::{
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, timeout};
 
+const DAMAGED: &str = "the row lacks the headers of a webhook";
+
 /// The longest time that a request waits in memory for its endpoint's rate limit. For a longer wait, the row is
 /// rescheduled.
 const MAX_RATE_LIMIT_WAIT: Duration = Duration::from_secs(10);
@@ -25,10 +27,13 @@ const MAX_RATE_LIMIT_WAIT: Duration = Duration::from_secs(10);
 /// The waiting time after which a request rechecks whether its endpoint was changed, disabled or paused.
 const STALE_AFTER: Duration = Duration::from_millis(500);
 
+/// The age from which even the first attempt of a request checks that the endpoint should still get its event.
+const RECIPIENT_STALE_AFTER: Duration = Duration::from_secs(10);
+
 /// Returns the timeout of the sending handler, given the default request `timeout`. It covers the timeouts of all the
 /// handler's steps.
 pub(crate) fn handler_timeout(timeout: Duration) -> Duration {
-    timeout.max(MAX_TIMEOUT) + 2 * (STORE_TIMEOUT + ACQUIRE_TIMEOUT) + 6 * LOOKUP_TIMEOUT
+    timeout.max(MAX_TIMEOUT) + 2 * (STORE_TIMEOUT + ACQUIRE_TIMEOUT) + 7 * LOOKUP_TIMEOUT
 }
 
 pub(crate) struct Sender<S, E> {
@@ -43,7 +48,7 @@ pub(crate) struct Sender<S, E> {
 impl<S: OutboxStore, E: Endpoints> Sender<S, E> {
     pub(crate) async fn send(self: Arc<Self>, row: MessageContext) -> Result<(), HandlerError> {
         let (Some(endpoint), Some(id)) = (row.header(request::ENDPOINT), row.header(request::ID)) else {
-            return Err(HandlerError::terminal("the row lacks the headers of a webhook"));
+            return Err(HandlerError::terminal(DAMAGED));
         };
         let Err(error) = self.try_once(&row, endpoint, id).await else { return Ok(()) };
         let text = format!("endpoint {endpoint:?}: {error}");
@@ -63,6 +68,9 @@ impl<S: OutboxStore, E: Endpoints> Sender<S, E> {
             self.check_pauses(row).await?;
             let Some(current) = self.find(to, id).await? else { return Ok(()) };
             endpoint = current;
+        }
+        if !row.is_first_claim() || request::age(row) >= RECIPIENT_STALE_AFTER {
+            self.check_recipient(row, to).await?;
         }
         let message = Message { to, id, body: &request::body(row) };
         let sent =
@@ -90,6 +98,20 @@ impl<S: OutboxStore, E: Endpoints> Sender<S, E> {
             Some(_) => {}
         }
         Ok(found)
+    }
+
+    /// Fails unless the endpoint should still get the request's event. It must run after the last [`find`](Self::find), or the id
+    /// could pass to another customer between the two.
+    async fn check_recipient(&self, row: &MessageContext, endpoint: &str) -> Result<(), HandlerError> {
+        let event = request::event(row, endpoint).ok_or_else(|| HandlerError::terminal(DAMAGED))?;
+        let ids = self.lookups.call("of_event", self.lookups.endpoints.of_event(&event)).await?;
+        if ids.iter().any(|id| id == endpoint) {
+            return Ok(());
+        }
+        Err(HandlerError::terminal(
+            "it wasn't called, because `Endpoints::of_event` no longer returns it for this event; skip the request, or correct \
+             the endpoint and replay it",
+        ))
     }
 
     /// Waits for a pool permit, and then for a permit of the endpoint's rate limit, which all relays share through the

@@ -1,6 +1,6 @@
 //! Connects to the database, and creates the service's own tables.
 
-use crate::{orders, sales, users};
+use crate::{orders, payments, sales, users};
 use outbox_seaorm::migration::exclusively;
 use sea_orm::{ConnectOptions, ConnectionTrait, Database, DatabaseConnection, DbErr, Schema};
 
@@ -25,6 +25,7 @@ async fn create_tables(db: &DatabaseConnection) -> Result<(), DbErr> {
         schema.create_table_from_entity(orders::order::Entity),
         schema.create_table_from_entity(orders::order_item::Entity),
         schema.create_table_from_entity(orders::invoice::Entity),
+        schema.create_table_from_entity(payments::payment::Entity),
         schema.create_table_from_entity(sales::item_sales::Entity),
     ];
     // Only one process at a time creates the tables.

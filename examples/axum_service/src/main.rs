@@ -4,7 +4,9 @@ mod api;
 mod database;
 mod mail;
 mod orders;
+mod payments;
 mod processes;
+mod provider;
 mod sales;
 mod settings;
 #[cfg(test)]
@@ -13,6 +15,7 @@ mod users;
 
 use mail::Mailer;
 use outbox_seaorm::stop_signal;
+use provider::Provider;
 use settings::Settings;
 use std::{env, pin::pin, process::ExitCode};
 use tokio::net::TcpListener;
@@ -42,7 +45,7 @@ async fn run(process: Option<&str>) -> Result<(), BoxError> {
         opened = database::open(settings.database_url.as_deref()) => opened?,
         () = &mut stop => return Ok(()), // A migration can wait for that of another process.
     };
-    let mut options = processes::options(&settings, Mailer::Log);
+    let mut options = processes::options(&settings, Mailer::Log, Provider::default());
     if let Some(address) = &settings.metrics_address {
         options = processes::with_metrics(options, TcpListener::bind(address).await?)?;
     }

@@ -1,6 +1,6 @@
 //! The set-up of the outbox, and the two processes that use it.
 
-use crate::{BoxError, mail::Mailer, sales::DayEnded, settings::Settings};
+use crate::{BoxError, mail::Mailer, provider::Provider, sales::DayEnded, settings::Settings};
 use axum::routing::get;
 use outbox_seaorm::{StartOptions, otel::Prometheus};
 use sea_orm::DatabaseConnection;
@@ -8,13 +8,16 @@ use std::{pin::pin, time::Duration};
 use tokio::{net::TcpListener, sync::oneshot, time::timeout};
 
 /// The options of every process, and of the tests.
-pub fn options(settings: &Settings, mailer: Mailer) -> StartOptions {
+pub fn options(settings: &Settings, mailer: Mailer, provider: Provider) -> StartOptions {
     StartOptions::new()
         .config(settings.outbox.clone())
         .state(mailer)
+        .state(provider)
         .state(settings.clone())
         .router(|router| {
-            router.recurring("sales.day-ends", &settings.report_schedule, "UTC", |_| DayEnded {})
+            router
+                .recurring("sales.day-ends", &settings.report_schedule, "UTC", |_| DayEnded {})
+                .skip_missed("sales.day-ends") // the report is cumulative, so one is enough after an outage
         })
         .wake_across_processes()
         .on_dead_letter(|letter| tracing::error!(%letter, "an operator is needed"))

@@ -41,6 +41,8 @@ pub struct RowChanged {
 }
 
 /// Raises the event of any entity. It has the values of the `logged` columns, and only the names of other changed columns.
+///
+/// The row's primary key is always stored, in the outbox and in the log. So don't call this for a table whose key is a secret.
 pub fn row_changed<M: ModelTrait>(
     change: Change<'_, M>,
     events: &mut EventBuffer<M>,
@@ -79,7 +81,7 @@ fn both_values(from: Option<Value>, to: Option<Value>) -> Json {
 
 /// Converts most types through their SQL literal, because `sea_value_to_json_value` rounds decimals and panics on binary data.
 fn to_json(value: &Value) -> Json {
-    if matches!(value, Value::Bool(_) | Value::Char(_) | Value::String(_) | Value::Json(_)) {
+    if matches!(value, Value::Bool(_) | Value::Char(_) | Value::String(_) | Value::Enum(_) | Value::Json(_)) {
         return sea_value_to_json_value(value);
     }
     let literal = value.to_string();

@@ -16,15 +16,23 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, SystemTime},
 };
-use tokio::{sync::watch, time::timeout};
+use tokio::{
+    sync::{Semaphore, watch},
+    task::JoinError,
+    time::{sleep, timeout},
+};
 
 /// The number of changes that the table keeps for replicas, and each replica for its browsers.
 pub const KEPT_CHANGES: u16 = 1_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long an entry is served after its load or the last successful poll, whichever began later.
 pub const MAX_AGE: Duration = Duration::from_secs(3);
-/// How long a poll or a load is awaited. After a failover, a connection can stay silent forever.
+/// How long a poll, a load or a read is awaited. After a failover, a connection can stay silent forever.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+/// The most concurrent loads: half of a default pool. If the poll had to queue behind all loads, entries would keep expiring.
+const MAX_LOADS: usize = 5;
+/// How long a stream waits before it repeats a read that has failed.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The number of entries at which the cache is emptied.
 const MAX_ENTRIES: usize = 100_000;
 
@@ -118,10 +126,20 @@ async fn changes_after(db: DatabaseConnection, position: i64) -> Result<Vec<chan
 fn spawn_query<T: Send + 'static>(
     query: impl Future<Output = Result<T, DbErr>> + Send + 'static,
 ) -> impl Future<Output = Result<T, DbErr>> {
-    timeout(QUERY_TIMEOUT, tokio::spawn(query)).map(|ended| match ended {
-        Ok(joined) => joined.map_err(|panic| DbErr::Custom(panic.to_string()))?,
-        Err(_) => Err(DbErr::Custom(format!("the database hasn't answered within {QUERY_TIMEOUT:?}"))),
-    })
+    timeout(QUERY_TIMEOUT, tokio::spawn(query).map(joined))
+        .map(|ended| ended.unwrap_or_else(|_| Err(timed_out())))
+}
+
+fn joined<T>(task: Result<Result<T, DbErr>, JoinError>) -> Result<T, DbErr> {
+    task.map_err(|panic| DbErr::Custom(panic.to_string()))?
+}
+
+fn timed_out() -> DbErr {
+    DbErr::Custom(format!("the database hasn't answered within {QUERY_TIMEOUT:?}"))
+}
+
+fn is_temporary(error: &DbErr) -> bool {
+    *error == timed_out() || SaveError::from(error.clone()).is_transient()
 }
 
 /// A product as the page shows it.
@@ -138,8 +156,10 @@ async fn load_card(db: DatabaseConnection, id: i32) -> Result<Option<Card>, DbEr
 }
 
 /// A load that all requests for a product share, and afterwards its result.
+type Load = Shared<BoxFuture<'static, Result<Option<Card>, DbErr>>>;
+
 struct Entry {
-    load: Shared<BoxFuture<'static, Result<Option<Card>, DbErr>>>,
+    load: Load,
     loaded_at: SystemTime,
 }
 
@@ -149,11 +169,23 @@ struct Entries {
     polled_at: SystemTime,
 }
 
+impl Entries {
+    /// Returns the load of a product, unless it has failed or expired.
+    fn current(&self, id: i32) -> Option<Load> {
+        // Unlike an `Instant`, the system's time also advances while the machine is suspended.
+        let is_recent = |time: SystemTime| time.elapsed().is_ok_and(|age| age < MAX_AGE);
+        let Entry { load, loaded_at } = self.by_id.get(&id)?;
+        let has_failed = matches!(load.clone().now_or_never(), Some(Err(_)));
+        (!has_failed && (is_recent(self.polled_at) || is_recent(*loaded_at))).then(|| load.clone())
+    }
+}
+
 /// The products in the memory of one replica.
 #[derive(Clone)]
 pub struct Cache {
     db: DatabaseConnection,
     entries: Arc<Mutex<Entries>>,
+    load_permits: Arc<Semaphore>,
     /// The last changes that this replica has applied, oldest first. There is always at least one.
     recent: watch::Sender<VecDeque<change::Model>>,
 }
@@ -163,25 +195,34 @@ impl Cache {
     pub async fn new(db: DatabaseConnection) -> Result<Self, DbErr> {
         let entries = Arc::new(Mutex::new(Entries { by_id: HashMap::new(), polled_at: SystemTime::now() }));
         let everything = change::Model { number: last_number(&db).await?, product_id: None };
-        Ok(Self { db, entries, recent: watch::Sender::new([everything].into()) })
+        let load_permits = Arc::new(Semaphore::new(MAX_LOADS));
+        Ok(Self { db, entries, load_permits, recent: watch::Sender::new([everything].into()) })
     }
 
-    /// Returns a product. The entry exists before its load ends, so an eviction during the load isn't lost.
-    pub fn get(&self, id: i32) -> impl Future<Output = Result<Option<Card>, DbErr>> {
-        // Unlike an `Instant`, the system's time also advances while the machine is suspended.
-        let is_recent = |time: SystemTime| time.elapsed().is_ok_and(|age| age < MAX_AGE);
+    /// Returns a product. The timeout ends only this request, and not a load that has begun.
+    pub async fn get(&self, id: i32) -> Result<Option<Card>, DbErr> {
+        let read = async { self.shared_load(id).await.await };
+        timeout(QUERY_TIMEOUT, read).await.unwrap_or_else(|_| Err(timed_out()))
+    }
+
+    /// Finds or begins the load of a product. The entry exists before its load ends, so an eviction during the load isn't lost.
+    async fn shared_load(&self, id: i32) -> Load {
+        if let Some(load) = self.entries().current(id) {
+            return load;
+        }
+        // The request waits here, and not its load, so requests that time out leave no backlog of loads.
+        let permit = self.load_permits.clone().acquire_owned().await;
         let mut entries = self.entries();
-        if let Some(Entry { load, loaded_at }) = entries.by_id.get(&id)
-            && (is_recent(entries.polled_at) || is_recent(*loaded_at))
-            && !matches!(load.clone().now_or_never(), Some(Err(_)))
-        {
-            return load.clone();
+        if let Some(load) = entries.current(id) {
+            return load;
         }
         if entries.by_id.len() >= MAX_ENTRIES {
             entries.by_id.clear();
         }
         let loaded_at = SystemTime::now();
-        let load = spawn_query(load_card(self.db.clone(), id)).boxed().shared();
+        let query = spawn_query(load_card(self.db.clone(), id));
+        // This task returns the permit even if no request waits for the load any more.
+        let load = tokio::spawn(query.inspect(|_| drop(permit))).map(joined).boxed().shared();
         entries.by_id.insert(id, Entry { load: load.clone(), loaded_at });
         load
     }
@@ -201,7 +242,7 @@ impl Cache {
             if let Err(error) = self.poll().await {
                 tracing::warn!(%error, "can't read the changes; cached products expire until a poll succeeds");
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -253,7 +294,15 @@ impl Cache {
             .find(is_next)
             .cloned();
         let change::Model { number, product_id } = next.filter(|change| change.number == after + 1)?;
-        Some(Update::Product { number, id: product_id?, card: self.get(product_id?).await.ok()? })
+        let id = product_id?;
+        loop {
+            match self.get(id).await {
+                Ok(card) => return Some(Update::Product { number, id, card }),
+                // A reload would make every browser query its list, while the database is slow already.
+                Err(error) if is_temporary(&error) => sleep(RETRY_DELAY).await,
+                Err(_) => return None,
+            }
+        }
     }
 }
 

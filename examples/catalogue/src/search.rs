@@ -46,6 +46,7 @@ pub fn backfill() -> Backfill {
     Backfill::new("search.products", |row: &product::Model, events| {
         events.raise(ProductOutdated { product_id: row.id });
     })
+    .deliver_to(["search.update-index"])
 }
 
 #[derive(EventSet)]

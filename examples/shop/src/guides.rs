@@ -144,8 +144,30 @@ pub async fn post(_url: &str, _idempotency_key: MessageId, _body: &str) -> io::R
 /// # Errors
 ///
 /// Those of the client.
-pub async fn pay(reference: MessageId) -> io::Result<String> {
+pub async fn pay(reference: MessageId, _order: &crate::OrderPlaced) -> io::Result<String> {
     Ok(format!("payment-{reference}"))
+}
+
+/// Stands for the change that marks an order as paid.
+///
+/// # Errors
+///
+/// Those of the database.
+pub async fn settle(
+    _db: &impl sea_orm::ConnectionTrait,
+    _order_id: i32,
+    _payment: &str,
+) -> Result<(), sea_orm::DbErr> {
+    Ok(())
+}
+
+/// Stands for the client that sends text messages. Returns the id of the message.
+///
+/// # Errors
+///
+/// Those of the client.
+pub async fn send_text(order_id: i32) -> io::Result<String> {
+    Ok(format!("text-{order_id}"))
 }
 
 /// Stands for the search for a payment.

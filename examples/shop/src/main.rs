@@ -15,6 +15,8 @@ mod order {
         pub id: i32,
         pub item: String,
         pub is_paid: bool,
+        #[sea_orm(default_value = 1)]
+        pub version: i64,
     }
 }
 
@@ -31,7 +33,7 @@ struct OrderDeleted {
     order_id: i32,
 }
 
-#[on_save(entity = order, name = "order")]
+#[on_save(entity = order, name = "order", version = version)]
 fn order_events(change: Change<'_, order::Model>, events: &mut EventBuffer<order::Model>) {
     if let Change::Inserted(order) = change {
         events.raise(OrderPlaced { order_id: order.id, item: order.item.clone() });
@@ -48,7 +50,7 @@ struct OrderPaid {
 }
 
 #[derive(Debug, Aggregate)]
-#[aggregate(name = "order")] // the same name as in `#[on_save]`
+#[aggregate(name = "order", version = version)] // the same as in `#[on_save]`
 struct Order {
     #[aggregate(root)]
     root: order::ActiveModel,

@@ -50,7 +50,11 @@ async fn a_sale_is_counted_at_once_and_mails_are_sent_when_the_mailbox_is_back()
     };
     let (placed, paid) = ("placed order 1\n", "paid order 1\n");
     assert_eq!(String::from_utf8(shop(&["place", "book"]).output()?.stdout)?, placed);
-    assert_eq!(String::from_utf8(shop(&["pay", "1"]).output()?.stdout)?, paid);
+    let mut printed = String::new();
+    for payment in [(); 4].map(|()| shop(&["pay", "1"]).stderr(Stdio::null()).spawn()) {
+        printed += &String::from_utf8(payment?.wait_with_output()?.stdout)?;
+    }
+    assert_eq!(printed.matches(paid).count(), 1, "only one of the concurrent payments succeeds: {printed}");
 
     let mut relay = shop(&["work", "127.0.0.1:0"]).spawn()?;
     let mut lines = BufReader::new(relay.stdout.take().ok_or("no output")?).lines().map_while(Result::ok);

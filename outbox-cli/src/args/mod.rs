@@ -93,7 +93,11 @@ Example:
     Release(Release),
     /// Delete old dispatched rows, resolved dead letters or failed attempts
     Purge(Purge),
-    /// Delete the events of one aggregate from all tables, also undelivered ones
+    /// Delete the events about one person, except those that handlers are still owed
+    #[command(after_help = "\
+Examples:
+  outbox erase --aggregate customer/7 --wait
+  outbox erase --header customer=7 --header tenant=acme --dry-run")]
     Erase(Erase),
     /// Pause delivery of everything, one event, one handler or one customer
     Pause(Pause),
@@ -104,6 +108,9 @@ Example:
         /// Name of the program, as `outbox doctor` prints it
         #[arg(allow_hyphen_values = true)]
         program: String,
+        /// Also retire the handlers that no other program has, so that they lose their events
+        #[arg(long)]
+        retire: bool,
         /// Skip the confirmation prompt, which appears if deliveries would be deleted
         #[arg(long)]
         yes: bool,
@@ -144,7 +151,7 @@ pub(crate) struct PublishAgain {
     /// Events that were published since this time: 2026-12-01, '2026-12-01 08:00' (UTC), or 2h for two hours ago
     #[arg(long, value_name = "TIME")]
     pub(crate) since: Moment,
-    /// Events that were published until the end of this second or day [default: now]
+    /// Events that were published until the end of this second or day. A key can then end on an old event
     #[arg(long, value_name = "TIME", value_parser = until)]
     pub(crate) until: Option<Moment>,
     /// Maximum number of events; if there are more, nothing is published
@@ -161,6 +168,7 @@ pub(crate) struct PublishAgain {
 }
 
 #[derive(Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "they are flags")]
 pub(crate) struct CatchUp {
     /// ID of the handler or publication
     #[arg(long, value_name = "ID")]
@@ -177,6 +185,12 @@ pub(crate) struct CatchUp {
     /// Events that were dispatched until the end of this second or day. A key can then end on an old event
     #[arg(long, value_name = "TIME", value_parser = until)]
     pub(crate) until: Option<Moment>,
+    /// Only the received events that were stored before the handler existed
+    #[arg(long)]
+    pub(crate) unhandled: bool,
+    /// Also deliver the events that the handler has had, which repeats their effects
+    #[arg(long)]
+    pub(crate) repeat: bool,
     /// Count the events without delivering them
     #[arg(long)]
     pub(crate) dry_run: bool,
@@ -195,7 +209,7 @@ pub(crate) enum BackfillAction {
     Start {
         /// Name of the backfill
         name: String,
-        /// Show the progress until the last page is stored, and fail if rows were left out
+        /// Show the progress until the last events are handled, and fail if rows are missing or the run has dead letters
         #[arg(long)]
         wait: bool,
         /// Operator name to store [default: your user name on this machine]
@@ -215,8 +229,23 @@ pub(crate) enum BackfillAction {
 #[derive(Debug, Args)]
 pub(crate) struct Erase {
     /// The aggregate that raised the events, such as customer/7
-    #[arg(long, value_name = "TYPE/ID")]
-    pub(crate) aggregate: String,
+    #[arg(long, value_name = "TYPE/ID", required_unless_present = "header")]
+    pub(crate) aggregate: Option<String>,
+    /// A header of the events, such as customer=7. Repeat it to select a tenant or a source: tenant=acme
+    #[arg(long, value_name = "NAME=VALUE")]
+    pub(crate) header: Vec<HeaderFilter>,
+    /// Wait for the events that are still owed to a handler, for 5m or this long
+    #[arg(long, value_name = "DURATION", num_args = 0..=1, default_missing_value = "5m")]
+    pub(crate) wait: Option<TimeSpan>,
+    /// Also delete scheduled events, which are never delivered then
+    #[arg(long)]
+    pub(crate) delete_scheduled: bool,
+    /// Also delete dead letters, which can't be replayed then
+    #[arg(long)]
+    pub(crate) delete_dead_letters: bool,
+    /// Also delete the matches that lack the tenant or source of --header, which can be someone else's
+    #[arg(long, requires = "header")]
+    pub(crate) delete_without_header: bool,
     /// Count the events without deleting them
     #[arg(long)]
     pub(crate) dry_run: bool,

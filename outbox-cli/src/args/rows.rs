@@ -109,7 +109,7 @@ pub(crate) struct Show {
     /// Find the newest row of this message
     #[arg(long, value_name = "UUID", conflicts_with = "id")]
     pub(crate) message: Option<Uuid>,
-    /// Include payload and headers
+    /// Include payload, headers and the results of steps
     #[arg(long)]
     pub(crate) payload: bool,
 }
@@ -122,12 +122,15 @@ pub(crate) struct Replay {
     /// Replay all dead letters, except those of class uncertain
     #[arg(long)]
     pub(crate) all: bool,
+    /// With IDs: also repeat calls that have a stored result, or whose provider would be asked
+    #[arg(long)]
+    pub(crate) repeat_calls: bool,
     /// List matching dead letters without replaying them
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Maximum number of matching dead letters to replay, oldest first
-    #[arg(long, value_name = "N", default_value = "100", value_parser = clap::value_parser!(u32).range(1..=100_000))]
-    pub(crate) limit: u32,
+    /// With filters or --all: the most rows to replay, oldest first [default: all]
+    #[arg(long, conflicts_with = "ids", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) limit: Option<u32>,
     #[command(flatten)]
     pub(crate) operator: Operator,
     /// Skip the confirmation prompt
@@ -139,9 +142,9 @@ pub(crate) struct Replay {
 
 #[derive(Debug, Args)]
 pub(crate) struct Skip {
-    /// Row IDs; filters select up to 1000 dead letters instead
+    /// Row IDs; filters select dead letters instead
     #[arg(value_name = "ID", allow_negative_numbers = true)]
-    #[arg(required = true, conflicts_with_all = ["Filter", "live", "shared", "as_listed"])]
+    #[arg(required = true, conflicts_with_all = ["Filter", "live", "shared", "as_listed", "limit"])]
     pub(crate) ids: Vec<i64>,
     /// With filters: the unfinished rows instead of the dead ones
     #[arg(long)]
@@ -155,6 +158,9 @@ pub(crate) struct Skip {
     /// List the rows without skipping them
     #[arg(long)]
     pub(crate) dry_run: bool,
+    /// With filters: the most rows to skip, oldest first [default: all]
+    #[arg(long, requires = "Filter", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) limit: Option<u32>,
     #[command(flatten)]
     pub(crate) operator: Operator,
     /// Skip the confirmation prompt
@@ -178,12 +184,16 @@ pub(crate) struct ProcessAgain {
 
 #[derive(Debug, Args)]
 pub(crate) struct RetryNow {
-    /// Row IDs; filters select up to 1000 rows that wait for a retry instead
-    #[arg(value_name = "ID", allow_negative_numbers = true, required = true, conflicts_with = "Filter")]
+    /// Row IDs; filters select the rows that wait for a retry instead
+    #[arg(value_name = "ID", allow_negative_numbers = true, required = true)]
+    #[arg(conflicts_with_all = ["Filter", "limit"])]
     pub(crate) ids: Vec<i64>,
     /// List the rows without making them due
     #[arg(long)]
     pub(crate) dry_run: bool,
+    /// With filters: the most rows to make due, oldest first [default: all]
+    #[arg(long, requires = "Filter", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) limit: Option<u32>,
     /// Skip the confirmation prompt, which appears only with filters
     #[arg(long)]
     pub(crate) yes: bool,

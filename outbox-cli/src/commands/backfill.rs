@@ -3,14 +3,15 @@
 use super::{Context, operator_name};
 use crate::{
     args::BackfillAction,
+    console::progress_bar,
     failure::{Exit, Failure},
     json,
     table::{Table, cell, count, optional, time},
 };
 use chrono::TimeDelta;
-use outbox_core::operate::{BackfillRun, BackfillState, BackfillWait};
+use outbox_core::operate::{BackfillBacklog, BackfillRun, BackfillState, BackfillWait};
 use serde_json::json;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The interval at which `--wait` reads the run.
 const WAIT_INTERVAL: Duration = Duration::from_millis(500);
@@ -20,9 +21,6 @@ const UNATTENDED_AFTER: TimeDelta = TimeDelta::seconds(45);
 
 /// The wait for handlers that `--wait` doesn't report, because each page of a healthy run can have it.
 const USUAL_WAIT: TimeDelta = TimeDelta::seconds(10);
-
-/// The width of the progress bar, in characters.
-const BAR_WIDTH: u64 = 20;
 
 pub(super) async fn run(context: &mut Context<'_>, action: &BackfillAction) -> Result<Exit, Failure> {
     match action {
@@ -49,11 +47,11 @@ async fn list(context: &mut Context<'_>) -> Result<Exit, Failure> {
     let new: Vec<_> = control.announced_backfills.iter().filter(has_no_run).collect();
     let text = || {
         let never = new.iter().map(|name| format!("{} has never been started", cell(name)));
-        let left_out = control
-            .backfills
-            .iter()
-            .filter_map(|run| Some(format!("{}: {}", cell(&run.name), cell(&run.describe_left_out()?))));
-        let lines: Vec<_> = table(&control.backfills).into_iter().chain(left_out).chain(never).collect();
+        let gaps = control.backfills.iter().flat_map(|run| {
+            let texts = run.describe_left_out().into_iter().chain(run.describe_unseen());
+            texts.map(|text| format!("{}: {}", cell(&run.name), cell(&text)))
+        });
+        let lines: Vec<_> = table(&control.backfills).into_iter().chain(gaps).chain(never).collect();
         if lines.is_empty() { "no relay has announced a backfill".to_owned() } else { lines.join("\n") }
     };
     let runs = control.backfills.iter().map(json::backfill);
@@ -107,8 +105,21 @@ async fn start(
 
     let ended = wait_for_end(context, &started).await;
     context.console.end_progress();
-    let run = ended?;
+    let (run, backlog) = ended?;
     context.print(|| format!("{} {} after {}", run.state, cell(name), totals(&run)), || json::backfill(&run));
+    if backlog.dead > 0 {
+        let list = context.target.store.command(&format!("list --unresolved --correlation {}", run.id));
+        let (dead, error) = (count(backlog.dead, "dead letter"), optional(backlog.dead_error.as_deref()));
+        return Err(Failure::refused(format!("the run has {dead} ({error}); `{list}` shows them")));
+    }
+    if backlog.blocked > 0 {
+        context
+            .console
+            .print_error(&format!("older dead letters hold up {}", count(backlog.blocked, "event")));
+    }
+    if let Some(rows) = run.describe_unseen() {
+        return Err(Failure::refused(format!("the run may be incomplete: {rows}")));
+    }
     match (run.state, run.describe_left_out()) {
         (BackfillState::Finished, None) => Ok(Exit::Success),
         (BackfillState::Finished, Some(rows)) => {
@@ -120,8 +131,40 @@ async fn start(
     }
 }
 
-/// Shows the progress of a run until it has ended. It outlasts an outage of the database, as the run does.
-async fn wait_for_end(context: &mut Context<'_>, started: &BackfillRun) -> Result<BackfillRun, Failure> {
+/// Shows the progress of a run until it has ended, and its events are handled. It outlasts an outage of the database, as the run does.
+async fn wait_for_end(
+    context: &mut Context<'_>,
+    started: &BackfillRun,
+) -> Result<(BackfillRun, BackfillBacklog), Failure> {
+    let run = wait_for_last_page(context, started).await?;
+    if run.state != BackfillState::Finished {
+        return Ok((run, BackfillBacklog::default()));
+    }
+    let finished = Instant::now();
+    loop {
+        match context.target.store.backfill_backlog(run.id).await {
+            // After a dead letter, retries can't change the result.
+            Ok(backlog) if backlog.waiting == 0 && (backlog.retried == 0 || backlog.dead > 0) => {
+                return Ok((run, backlog));
+            }
+            Ok(backlog) => {
+                let is_unusual = USUAL_WAIT.to_std().is_ok_and(|usual| finished.elapsed() >= usual);
+                let reason =
+                    backlog.waiting_error.as_deref().unwrap_or("handlers haven't finished its last events");
+                context.console.show_progress(&bar(&run), is_unusual.then_some(reason));
+            }
+            Err(error) if error.is_transient() => context.console.show_progress("", Some(&error.to_string())),
+            Err(error) => return Err(error.into()),
+        }
+        tokio::time::sleep(WAIT_INTERVAL).await;
+    }
+}
+
+/// Fails if dead letters stop the run, because only an operator can resolve those.
+async fn wait_for_last_page(
+    context: &mut Context<'_>,
+    started: &BackfillRun,
+) -> Result<BackfillRun, Failure> {
     loop {
         match context.target.store.control(None).await {
             Ok(control) => {
@@ -130,6 +173,9 @@ async fn wait_for_end(context: &mut Context<'_>, started: &BackfillRun) -> Resul
                 };
                 if !run.is_running() {
                     return Ok(run.clone());
+                }
+                if let Some(wait) = run.wait.as_ref().filter(|wait| wait.is_for_dead_letters) {
+                    return Err(Failure::refused(format!("the run waits, because {}", cell(&wait.reason))));
                 }
                 let is_unattended = control.at - run.updated_at > UNATTENDED_AFTER;
                 let is_unusual =
@@ -150,9 +196,7 @@ async fn wait_for_end(context: &mut Context<'_>, started: &BackfillRun) -> Resul
 fn bar(run: &BackfillRun) -> String {
     let rows = count(run.rows + run.left_out, "row");
     let Some(percent) = run.percent() else { return rows };
-    let cells: String =
-        (0..BAR_WIDTH).map(|n| if n < percent * BAR_WIDTH / 100 { '#' } else { '-' }).collect();
-    format!("[{cells}] {percent:>2} %  {rows}")
+    progress_bar(percent, &rows)
 }
 
 fn totals(run: &BackfillRun) -> String {

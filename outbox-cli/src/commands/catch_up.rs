@@ -7,10 +7,10 @@ use crate::{
     json,
     table::{cell, count, event_suffix, instant, time},
 };
-use outbox_core::operate::{CatchUp, CatchUpReport};
-
-/// The maximum number of ordering keys to list in the error about keys that were too busy to resend their past events.
-const MAX_LISTED_KEYS: usize = 20;
+use outbox_core::{
+    operate::{CatchUp, CatchUpReport},
+    spi::key_list,
+};
 
 pub(super) async fn run(context: &mut Context<'_>, args: &args::CatchUp) -> Result<Exit, Failure> {
     let by = operator_name(args.operator.by.as_deref())?;
@@ -18,6 +18,8 @@ pub(super) async fn run(context: &mut Context<'_>, args: &args::CatchUp) -> Resu
     let handler = &*args.handler;
     let mut request = CatchUp::new(handler, args.since.0);
     request.event = args.event.as_deref();
+    request.only_unhandled = args.unhandled;
+    request.repeat = args.repeat;
     request.dry_run = true;
     request.header = args.header.as_ref();
     request.until = args.until.map(|until| until.0);
@@ -33,6 +35,7 @@ pub(super) async fn run(context: &mut Context<'_>, args: &args::CatchUp) -> Resu
                 .print(|| summary(args, "would get", &counted), || json::catch_up(&counted, &request, true));
             return if args.dry_run { Ok(Exit::Success) } else { check(&counted) };
         }
+        counted.check(&request)?;
         context.console.confirm(&format!(
             "In {}, {}\nIf you interrupt it, a relay finishes it.",
             context.target.url,
@@ -67,18 +70,35 @@ fn summary(args: &args::CatchUp, verb: &str, report: &CatchUpReport) -> String {
     let header =
         args.header.as_ref().map(|header| format!(" with {}", cell(header.as_str()))).unwrap_or_default();
     let until = args.until.map(|until| format!(" until {}", instant(until.0))).unwrap_or_default();
-    let repeats = match report.events {
-        0 => String::new(),
-        _ => format!(
-            "\n{}\nIt runs again for those that it has already handled, which repeats their effects, also with `Tx`.",
-            report.repeats.describe("--until")
-        ),
-    };
     format!(
-        "{handler} {verb} {}{}{header} since {since}{until}{reach}{left_out}{repeats}",
+        "{handler} {verb} {}{}{header} since {since}{until}{reach}{left_out}{}",
         count(report.events, "event"),
-        event_suffix(args.event.as_deref())
+        event_suffix(args.event.as_deref()),
+        remarks(args, report)
     )
+}
+
+/// Returns a line for each reason why the handler can get events twice or out of order.
+fn remarks(args: &args::CatchUp, report: &CatchUpReport) -> String {
+    let mut lines = vec![String::new()];
+    lines.extend((report.events > 0).then(|| report.repeats.describe("--until")));
+    if report.repeats.are_possible() {
+        let condition = if args.repeat { "It" } else { "The catch-up needs `--repeat`. The handler then" };
+        lines.push(format!(
+            "{condition} runs again for those that it has already handled, which repeats their effects, also with `Tx`."
+        ));
+    }
+    if !report.newer_keys.is_empty() {
+        let keys = key_list(&report.newer_keys);
+        lines.push(format!(
+            "These keys have newer events, which the handler gets or has had before the selected ones: {keys}"
+        ));
+    }
+    if !report.waiting_keys.is_empty() {
+        let keys = key_list(&report.waiting_keys);
+        lines.push(format!("The catch-up is refused while these keys have waiting deliveries or unfinished earlier events, which it would reorder: {keys}"));
+    }
+    lines.join("\n")
 }
 
 fn check(report: &CatchUpReport) -> Result<Exit, Failure> {
@@ -96,12 +116,10 @@ fn check_keys(busy: &[String]) -> Result<(), Failure> {
     if busy.is_empty() {
         return Ok(());
     }
-    let named: Vec<_> = busy.iter().take(MAX_LISTED_KEYS).map(|key| cell(key)).collect();
     Err(Failure::refused(format!(
-        "events of {} are missing, because relays were handling them for a minute: {}{}; relays keep trying, and `outbox doctor` reports it until they succeed",
+        "events of {} are missing, because relays were handling them for a minute: {}; relays keep trying, and `outbox doctor` reports it until they succeed",
         count(busy.len() as u64, "ordering key"),
-        named.join(", "),
-        if busy.len() > MAX_LISTED_KEYS { " and more" } else { "" }
+        key_list(busy)
     )))
 }
 

@@ -48,6 +48,9 @@ fn text(diagnosis: &Diagnosis, prints_all: bool) -> String {
         diagnosis.groups()
     };
     let mut lines: Vec<_> = groups.iter().map(|findings| group(findings)).collect();
+    for Finding { code, what, why, fix, .. } in &diagnosis.suggestions {
+        lines.push(format!("suggestion[{code}]: {}\n  impact: {why}\n  fix:    {}\n", cell(what), cell(fix)));
+    }
     for skipped in &diagnosis.skipped {
         lines.push(format!("not checked: {}: {}", skipped.what, cell(&skipped.why)));
     }

@@ -78,14 +78,26 @@ pub(super) async fn resolve(context: &Context<'_>, args: &Filter) -> Result<List
 
 /// Prints what `--cause` covers in the rows that a filter has selected, or hints on why there are none.
 pub(super) fn explain_result(context: &mut Context<'_>, filter: &ListFilter, rows: &[ListedRow]) {
-    if let Some(cause) = filter.errors.cause.as_ref().filter(|cause| cause.contains('*')) {
-        let mut values = MaskValues::default();
+    let mut values = MaskValues::default();
+    add_masked_values(&mut values, filter, rows);
+    explain(context, filter, &values, rows.is_empty());
+}
+
+/// Adds the values that the filter's cause covers in the errors of these rows.
+pub(super) fn add_masked_values(values: &mut MaskValues, filter: &ListFilter, rows: &[ListedRow]) {
+    if let Some(cause) = &filter.errors.cause {
         rows.iter().flat_map(|row| &row.last_error).for_each(|error| values.add(cause, error));
+    }
+}
+
+/// Like [`explain_result`], for rows that aren't in memory.
+pub(super) fn explain(context: &mut Context<'_>, filter: &ListFilter, values: &MaskValues, is_empty: bool) {
+    if let Some(cause) = filter.errors.cause.as_ref().filter(|cause| cause.contains('*')) {
         let found =
             values.fill(cause).map(|filled| format!(", which here means: {filled}")).unwrap_or_default();
         context.console.print_error(&format!("using --cause {}{found}", shell(cause)));
     }
-    if rows.is_empty() {
+    if is_empty {
         explain_empty_result(context, filter);
     }
 }
@@ -131,14 +143,16 @@ pub(super) fn warn_of_white_space(
     }
 }
 
-/// Formats the status of a row, and when it is due, or whether it was resolved or replayed.
+/// Formats the status of a row, and when it is due, or whether it was skipped or replayed.
 pub(super) fn state(row: &ListedRow) -> String {
     // A delivery has the `created_at` of its event.
     let is_delayed =
         row.available_at > row.created_at && (row.handler.is_none() || row.error_class.is_some());
     let suffix = match (row.resolved_at, row.replayed_as) {
         _ if row.known_status() == Some(Status::Dispatched) => String::new(),
-        (Some(_), _) => ", resolved".to_owned(),
+        (Some(_), Some(id)) => format!(", resolved by {id}"),
+        (Some(_), None) if row.operated_by.is_some() => ", skipped".to_owned(),
+        (Some(_), None) => ", resolved".to_owned(),
         (None, Some(id)) => format!(", replayed as {id}"),
         (None, None) if row.known_status() == Some(Status::Pending) && is_delayed => {
             format!(", due {}", time(row.available_at))

@@ -4,7 +4,7 @@ use super::Context;
 use crate::{
     failure::{Exit, Failure},
     json,
-    table::{Table, cell, optional, optional_time, span},
+    table::{Table, at_least, cell, optional, optional_time, span},
 };
 use outbox_core::{
     OutboxTools,
@@ -13,12 +13,19 @@ use outbox_core::{
 use serde_json::json;
 
 pub(super) async fn run(context: &mut Context<'_>) -> Result<Exit, Failure> {
-    let signals = context.target.store.signals().await?;
+    let signals = signals(context).await?;
     let mut parts =
         vec![table(&signals, |_| true).unwrap_or_else(|| "no relay has registered a handler".to_owned())];
     parts.extend(warnings(&signals, &*context.target.store));
     context.print(|| parts.join("\n\n"), || json!({ "handlers": json::handlers(&signals) }));
     Ok(Exit::Success)
+}
+
+/// Reads the state of the outbox, with each handler's own backlog.
+pub(super) async fn signals(context: &Context<'_>) -> Result<Signals, Failure> {
+    let mut signals = context.target.store.signals().await?;
+    signals.subtract_finished(&*context.target.store).await?;
+    Ok(signals)
 }
 
 /// Renders the table of the handlers that match `is_chosen`. Returns `None` if none matches.
@@ -37,6 +44,7 @@ pub(super) fn table(signals: &Signals, is_chosen: impl Fn(&HandlerSignals) -> bo
     ]);
     for handler in signals.handlers.iter().filter(|handler| is_chosen(handler)) {
         let state = match &handler.retired_by {
+            _ if handler.is_running && signals.pause_of(handler).is_some() => "paused".to_owned(),
             _ if handler.is_running => "running".to_owned(),
             Some(by) => format!("retired by {}", cell(by)),
             None => "stopped".to_owned(),
@@ -46,9 +54,9 @@ pub(super) fn table(signals: &Signals, is_chosen: impl Fn(&HandlerSignals) -> bo
             optional(handler.former_id()),
             state,
             if handler.is_independent { "yes" } else { "no" }.to_owned(),
-            format!("{}{}", handler.backlog(), if handler.is_complete() { "" } else { "+" }),
+            at_least(handler.backlog(), handler.is_complete()),
             span(signals.age(handler.ready_since())),
-            handler.dead_letters().to_string(),
+            at_least(handler.dead_letters(), signals.has_all_dead()),
             optional_time(handler.oldest()),
             optional_time(handler.seen_at),
             optional(handler.registered_by.as_deref()),

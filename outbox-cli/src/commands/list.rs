@@ -10,10 +10,10 @@ use crate::{
 use outbox_core::{
     RowId,
     operate::{ListPage, ListRequest, ListedRow, StateFilter},
-    spi::search,
+    spi::search_page,
 };
 
-/// Maximum number of rows that one call searches without an index.
+/// Maximum number of rows that one statement searches without an index.
 pub(super) const MAX_SCAN_ROWS: u32 = 200_000;
 
 pub(super) async fn run(context: &mut Context<'_>, args: &List) -> Result<Exit, Failure> {
@@ -34,10 +34,10 @@ pub(super) async fn run(context: &mut Context<'_>, args: &List) -> Result<Exit, 
         contents: args.payload,
         ..ListRequest::new(&filter)
     };
-    let page = search(&*context.target.store, &request).await?;
+    let page = search_page(&*context.target.store, &request).await?;
     filter::explain_result(context, &filter, &page.rows);
     let table = if args.skipped { skipped(&page.rows) } else { filter::table(&page.rows) };
-    context.print(|| text(&page, &table, request.bounded_limit()), || json::page(&page));
+    context.print(|| text(&page, &table), || json::page(&page));
     Ok(Exit::Success)
 }
 
@@ -58,7 +58,7 @@ fn skipped(rows: &[ListedRow]) -> Table {
     table.without_empty("HANDLER")
 }
 
-fn text(page: &ListPage, table: &Table, limit: u32) -> String {
+fn text(page: &ListPage, table: &Table) -> String {
     let mut lines = vec![if table.is_empty() { "no rows".to_owned() } else { table.text() }];
     for row in &page.rows {
         if let Some(contents) = &row.contents {
@@ -67,14 +67,6 @@ fn text(page: &ListPage, table: &Table, limit: u32) -> String {
         }
     }
     lines.extend(page.unreadable.iter().map(|row| cell(&row.error)));
-    if let Some(next) = page.next {
-        let is_full = page.rows.len() + page.unreadable.len() >= limit as usize;
-        let why = if is_full {
-            "there may be more rows".to_owned()
-        } else {
-            format!("searched {MAX_SCAN_ROWS} rows")
-        };
-        lines.push(format!("{why}; continue with --after {next}"));
-    }
+    lines.extend(page.next.map(|next| format!("there may be more rows; continue with --after {next}")));
     lines.join("\n")
 }

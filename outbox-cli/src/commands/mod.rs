@@ -12,11 +12,14 @@ mod migrate;
 mod pause;
 mod publish_again;
 mod purge;
+mod repair;
 mod replay;
+mod report;
 mod retire;
 mod rows;
 mod selection;
 mod show;
+mod skip;
 mod status;
 mod uncertain;
 #[cfg(feature = "web")]
@@ -54,7 +57,7 @@ pub(crate) async fn run(cli: &Cli, console: &mut Console) -> Result<Exit, Failur
         Command::List(args) => drop(filter::parse(&args.filter)?),
         Command::RetryNow(args) => drop(filter::parse(&args.filter)?),
         Command::Erase(args) => drop(erase::aggregate(args)?),
-        Command::Skip(args) => rows::check_skip(args)?,
+        Command::Skip(args) => skip::check(args)?,
         Command::Migrate(Migrate { action: MigrateAction::Sql { backend, from } }) => {
             return migrate::print_sql(console, &cli.global, *backend, *from);
         }
@@ -75,14 +78,16 @@ pub(crate) async fn run(cli: &Cli, console: &mut Console) -> Result<Exit, Failur
         Command::PublishAgain(args) => publish_again::run(&mut context, args).await,
         Command::CatchUp(args) => catch_up::run(&mut context, args).await,
         Command::Backfill { action } => backfill::run(&mut context, action).await,
-        Command::Skip(args) => rows::skip(&mut context, args).await,
+        Command::Skip(args) => skip::run(&mut context, args).await,
         Command::RetryNow(args) => rows::retry_now(&mut context, args).await,
         Command::Release(args) => rows::release(&mut context, args).await,
         Command::Purge(args) => purge::run(&mut context, args).await,
         Command::Erase(args) => erase::run(&mut context, args).await,
         Command::Pause(args) => pause::pause(&mut context, args).await,
         Command::Resume(target) => pause::resume(&mut context, target).await,
-        Command::Forget { program, yes } => retire::forget(&mut context, program, *yes).await,
+        Command::Forget { program, retire, yes } => {
+            retire::forget(&mut context, program, *retire, *yes).await
+        }
         Command::Retire(args) => retire::run(&mut context, args).await,
         Command::Doctor(args) => doctor::run(&mut context, args).await,
         Command::Migrate(args) => migrate::run(&mut context, args.action).await,

@@ -14,14 +14,10 @@ pub(super) async fn run(context: &mut Context<'_>, args: &args::PublishAgain) ->
     let by = operator_name(args.operator.by.as_deref())?;
     let reason = args.operator.reason.as_deref();
     let publication = &*args.publication;
-    // A fixed end, so that no more events are published than were counted.
-    let until = match args.until {
-        Some(until) => until.0,
-        None => context.target.store.signals().await?.at,
-    };
+    let until = args.until.map(|until| until.0);
     let request = PublishAgain {
         event: args.event.as_deref(),
-        until: Some(until),
+        until,
         limit: args.limit,
         dry_run: true,
         ..PublishAgain::new(publication, args.since.0)
@@ -30,9 +26,9 @@ pub(super) async fn run(context: &mut Context<'_>, args: &args::PublishAgain) ->
         "those{} that were published from {} to {}",
         event_suffix(request.event),
         instant(request.since),
-        instant(until)
+        until.map_or_else(|| "now".to_owned(), instant)
     );
-    let json = |n: u64, dry_run: bool| json!({ "dry_run": dry_run, "count": n, "since": json::time(args.since.0), "until": json::time(until) });
+    let json = |n: u64, dry_run: bool| json!({ "dry_run": dry_run, "count": n, "since": json::time(args.since.0), "until": until.map(json::time) });
     if args.dry_run || !args.yes {
         let n = context.target.store.publish_again(&request, &by, reason).await?;
         if args.dry_run || n == 0 {

@@ -31,17 +31,25 @@ pub(super) async fn run(context: &mut Context<'_>, args: &Retire) -> Result<Exit
     Ok(Exit::Success)
 }
 
-pub(super) async fn forget(context: &mut Context<'_>, program: &str, yes: bool) -> Result<Exit, Failure> {
+pub(super) async fn forget(
+    context: &mut Context<'_>,
+    program: &str,
+    retire: bool,
+    yes: bool,
+) -> Result<Exit, Failure> {
     let control = context.target.store.control(None).await?;
     if control.relays.iter().any(|relay| relay.program == program) {
         return Err(Failure::refused(format!("{program} is running; stop it first")));
     }
-    let retired = control.retired_with(program);
+    let retired = if retire { control.handlers_only_in(program) } else { Vec::new() };
     let (n, open) = open_deliveries(&context.target.store.signals().await?, &retired, None);
     if n > 0 && !yes {
         let ids = retired.join(", ");
         let url = &context.target.url;
         context.console.confirm(&format!("This retires {ids} in {url}, and deletes {open}."))?;
+    }
+    for id in &retired {
+        context.target.store.retire(id, None, &format!("outbox forget {program}")).await?;
     }
     if !context.target.store.forget_program(program).await? {
         let hint = control.nearest_program(program).map(|near| format!("; did you mean {near:?}?"));

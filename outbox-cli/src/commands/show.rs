@@ -9,7 +9,9 @@ use crate::{
 };
 use outbox_core::{
     MessageId, RowId, Status,
-    operate::{HandlerHistory, ListFilter, ListPage, ListRequest, ListedAttempt, ListedRow, RowDetails},
+    operate::{
+        Effect, HandlerHistory, ListFilter, ListPage, ListRequest, ListedAttempt, ListedRow, RowDetails,
+    },
     spi::as_listed,
 };
 
@@ -50,6 +52,7 @@ async fn find(context: &Context<'_>, message: uuid::Uuid) -> Result<RowId, Failu
 
 fn text(details: &RowDetails, handlers: &[HandlerHistory], deliveries: &[ListedRow]) -> String {
     let mut lines = vec![row(&details.row)];
+    lines.extend(details.receivers.iter().map(|ids| format!("receivers    {}", cell(&ids.to_string()))));
     if details.replay_chain.len() > 1 {
         let chain: Vec<_> = details.replay_chain.iter().map(ToString::to_string).collect();
         lines.push(format!("replays      {}", chain.join(" -> ")));
@@ -58,13 +61,7 @@ fn text(details: &RowDetails, handlers: &[HandlerHistory], deliveries: &[ListedR
         lines.extend([String::new(), outcomes(handlers).text()]);
     }
     if !details.effects.is_empty() {
-        let mut table = Table::new(&["HANDLER", "EFFECT", "CALLED (UTC)", "RECEIPT"]);
-        for effect in &details.effects {
-            let state = effect.state.as_str().to_owned();
-            let receipt = optional(effect.receipt.as_deref());
-            table.add(vec![cell(&effect.handler), state, time(effect.started_at), receipt]);
-        }
-        lines.extend([String::new(), table.text()]);
+        lines.extend([String::new(), effects(&details.effects).text()]);
     }
     let mut attempts: Vec<_> = details.attempts.iter().collect();
     let of_other_rows = handlers.iter().flat_map(|handler| &handler.failures);
@@ -72,6 +69,9 @@ fn text(details: &RowDetails, handlers: &[HandlerHistory], deliveries: &[ListedR
     attempts.sort_by_key(|attempt| attempt.first_failed_at);
     if !attempts.is_empty() {
         lines.extend([String::new(), failures(&attempts).text()]);
+    }
+    if details.attempts.len() >= RowDetails::MAX_ATTEMPTS as usize {
+        lines.push(format!("These are the row's last {} distinct failures.", RowDetails::MAX_ATTEMPTS));
     }
     if !deliveries.is_empty() {
         let title = "It was handed over to these handlers, which haven't finished it:";
@@ -91,6 +91,19 @@ fn outcomes(handlers: &[HandlerHistory]) -> Table {
             history.row.to_string(),
             format!("{}{at}", history.remark),
         ]);
+    }
+    table
+}
+
+fn effects(effects: &[Effect]) -> Table {
+    let mut table = Table::new(&["HANDLER", "EFFECT", "CALLED (UTC)", "RESULT"]);
+    for effect in effects {
+        let result = match (effect.settles_at(), effect.receipt.as_deref()) {
+            (Some(until), _) => format!("none yet; no other call until {}", time(until)),
+            (None, Some("")) if effect.is_step() => "hidden; add --payload".to_owned(),
+            (None, receipt) => optional(receipt),
+        };
+        table.add(vec![cell(&effect.handler), effect.label().to_owned(), time(effect.started_at), result]);
     }
     table
 }

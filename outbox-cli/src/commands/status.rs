@@ -4,9 +4,9 @@ use super::{Context, backfill, handlers};
 use crate::{
     failure::{Exit, Failure},
     json,
-    table::{Table, cell, count, optional, optional_time, span, time},
+    table::{Table, at_least, cell, count, optional, optional_time, span, time},
 };
-use outbox_core::operate::{BlockCause, BlockedKey, HandlerSignals, Signals};
+use outbox_core::operate::{BlockCause, BlockedKey, EventSignals, HandlerSignals, Pause, Signals};
 use std::cmp::Reverse;
 
 /// The maximum number of blocked ordering keys to read from the store.
@@ -17,7 +17,7 @@ const MAX_LISTED_KEYS: usize = 20;
 const MAX_LISTED_OUTAGES: usize = 20;
 
 pub(super) async fn run(context: &mut Context<'_>) -> Result<Exit, Failure> {
-    let signals = context.target.store.signals().await?;
+    let signals = handlers::signals(context).await?;
     let mut keys = match signals.blocked.keys() {
         0 => Vec::new(),
         _ => context.target.store.blocked_keys_at(MAX_KEYS, Some(signals.at)).await?,
@@ -63,11 +63,15 @@ fn needs_attention(handler: &HandlerSignals) -> bool {
 }
 
 fn events(signals: &Signals) -> Option<String> {
+    let has_all_failing = signals.total(|event| event.failing) < u64::from(EventSignals::MAX_COUNTED);
+    // A pause of a handler or a header postpones rows like a failure.
+    let postpones =
+        signals.pauses.iter().any(|entry| matches!(entry.pause, Pause::Handler(_) | Pause::Header(_)));
     let mut table = Table::new(&[
         "EVENT",
         "READY",
         "BLOCKED",
-        "RETRYING",
+        if postpones { "RETRYING OR PAUSED" } else { "RETRYING" },
         "SCHEDULED",
         "CLAIMED",
         "LEASE EXPIRED",
@@ -77,13 +81,12 @@ fn events(signals: &Signals) -> Option<String> {
         "OLDEST UNFINISHED (UTC)",
     ]);
     for event in &signals.events {
-        let more = if event.is_complete { "" } else { "+" };
         let counts =
             [event.ready, event.blocked, event.retrying, event.scheduled, event.claimed, event.expired];
         let mut cells = vec![cell(&event.event_name().to_string())];
-        cells.extend(counts.iter().map(|n| format!("{n}{more}")));
-        cells.push(event.failing.to_string());
-        cells.push(event.dead_letters().to_string());
+        cells.extend(counts.iter().map(|n| at_least(*n, event.is_complete)));
+        cells.push(at_least(event.failing, has_all_failing));
+        cells.push(at_least(event.dead_letters(), signals.has_all_dead()));
         cells.push(event.is_routable.map_or("?", |routable| if routable { "yes" } else { "no" }).to_owned());
         cells.push(optional_time(event.oldest));
         table.add(cells);
@@ -98,8 +101,12 @@ fn outages(signals: &Signals) -> Option<String> {
         table.add(vec![
             cell(&outage.handler),
             optional(outage.tenant.as_deref()),
-            format!("{}{}", outage.backlog, if outage.is_complete { "" } else { "+" }),
-            if outage.behind > 0 { outage.behind.to_string() } else { "-".to_owned() },
+            at_least(outage.backlog, outage.is_complete),
+            if outage.behind > 0 {
+                at_least(outage.behind, signals.blocked.is_complete)
+            } else {
+                "-".to_owned()
+            },
             time(outage.since),
             cell(&outage.error),
         ]);
@@ -118,7 +125,7 @@ fn dead_letters(signals: &Signals) -> Option<String> {
             table.add(vec![
                 cell(&event.event_name().to_string()),
                 class.to_string(),
-                n.to_string(),
+                at_least(*n, signals.has_all_dead()),
                 optional_time(event.dead_since),
             ]);
         }
@@ -137,17 +144,17 @@ fn blocked(signals: &Signals, keys: &[BlockedKey]) -> Option<String> {
             cell(&key.event.to_string()),
             key.cause.as_str().to_owned(),
             time(key.since),
-            format!("{}{}", key.followers, if key.is_counted() { "" } else { "+" }),
+            at_least(key.followers, key.is_counted()),
         ]);
     }
     let total = signals.blocked.keys();
-    let at_least = if signals.blocked.is_complete { "" } else { "at least " };
+    let bound = if signals.blocked.is_complete { "" } else { "at least " };
     let mut lines = Vec::new();
     if !table.is_empty() {
         lines.push(table.text());
     }
-    if total > keys.len() as u64 {
-        lines.push(format!("{at_least}{} in total", count(total, "blocked key")));
+    if total > keys.len() as u64 || !signals.blocked.is_complete {
+        lines.push(format!("{bound}{} in total", count(total, "blocked key")));
     }
     (!lines.is_empty()).then(|| lines.join("\n"))
 }

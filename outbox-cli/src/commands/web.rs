@@ -4,6 +4,8 @@ use super::{Context, operator_name};
 use crate::{
     args::Web,
     failure::{Exit, Failure},
+    table::{cell, instant},
+    values,
 };
 use axum::{
     extract::{Request, State},
@@ -16,10 +18,10 @@ use axum::{
 };
 use cookie::{Cookie, SameSite};
 use outbox_core::stop_signal;
-use outbox_web::{Console, Operator};
-use serde_json::json;
-use std::{net::IpAddr, sync::Arc};
-use tokio::net::TcpListener;
+use outbox_web::{Action, Console, Operator};
+use serde_json::{Value, json};
+use std::{net::IpAddr, pin::pin, sync::Arc};
+use tokio::{net::TcpListener, sync::mpsc};
 use uuid::Uuid;
 
 /// The authentication settings of `outbox web`, which admit a browser that opened the printed URL.
@@ -55,16 +57,39 @@ pub(super) async fn run(context: &mut Context<'_>, args: &Web) -> Result<Exit, F
     let operator = Operator::new(by).may_act(args.write).may_purge(args.write).may_see_payloads(args.payload);
     let session = Arc::new(Session { token, hosts, operator, has_metrics: args.metrics });
     let console = Console::for_command(context.target.store.clone()).database(&context.target.url);
+    let (audit, mut lines) = mpsc::unbounded_channel();
+    let console = console.on_action(move |action| drop(audit.send(audit_line(action))));
     let router = console.into_router().layer(from_fn_with_state(session, sign_in));
     let mode = if args.write { "" } else { "\nread-only; add --write to change anything" };
     context.print(|| format!("{url}{mode}\nstop with Ctrl-C"), || json!({ "url": url }));
     context.console.finish()?;
-    // A signal is its normal end.
-    tokio::select! {
-        served = axum::serve(listener, router).into_future() => served.map_err(|error| Failure::output(&error))?,
-        () = stop_signal() => {}
+    let mut server = pin!(axum::serve(listener, router).into_future());
+    let mut stop = pin!(stop_signal());
+    loop {
+        tokio::select! {
+            // No line is lost at the end.
+            biased;
+            Some((text, json)) = lines.recv() => {
+                context.print(|| text, || json);
+                context.console.finish()?;
+            }
+            ended = &mut server => return ended.map(|()| Exit::Success).map_err(|error| Failure::output(&error)),
+            // A signal is its normal end.
+            () = &mut stop => return Ok(Exit::Success),
+        }
     }
-    Ok(Exit::Success)
+}
+
+/// Formats an operator's action for the audit trail, as text and as JSON.
+fn audit_line(action: &Action<'_>) -> (String, Value) {
+    let Action { by, verb, target, reason, .. } = *action;
+    let at = values::now();
+    let because = reason.map(|reason| format!(": {reason}")).unwrap_or_default();
+    let text = cell(&format!("{} {by} {verb} {target}{because}", instant(at)));
+    (
+        text,
+        json!({ "at": crate::json::time(at), "by": by, "action": verb, "target": target, "reason": reason }),
+    )
 }
 
 /// Validates the given session token, or generates a random token.

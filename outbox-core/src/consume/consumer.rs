@@ -2,12 +2,12 @@
 
 use super::{
     FormatError, Positions, Received, Source, SourceError,
-    format::Reader,
+    format::{Reader, refusing_repeats},
     jump,
     offsets::SeenOffsets,
-    receiver::Receiver,
+    receiver::{Build, Receiver},
     store::InboundStore,
-    unhandled::{Reported, Versions},
+    unhandled::Admission,
     unreadable::Rereader,
 };
 use crate::{
@@ -16,6 +16,7 @@ use crate::{
     panics::catch_panic,
     raise::Envelope,
     relay::{Relay, RelayError, RelayHealth, Started, Task},
+    risk::SetupRisks,
     router::Router,
 };
 use std::{fmt, future::Future, sync::Arc, time::Duration};
@@ -44,14 +45,15 @@ const FIRST_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// # }
 /// ```
 ///
-/// * **Each message is stored once.** A duplicate is recognised by its id, as long as the row exists; see
+/// * **Each message is stored once.** A duplicate is recognised by its source, id and name, as long as the row exists; see
 ///   [`Retention::dispatched`](crate::Retention::dispatched).
 /// * **Order:** messages with the same key are handled in the order in which the broker delivers them.
 /// * **A message that can't be read** becomes a dead letter with its bytes. Replay it after you have deployed a version
 ///   that reads it. Later unreadable messages of its key wait behind it, and readable ones pass it.
 /// * **Messages that the broker has deleted too early** are reported by a dead letter; see [`Jump`](super::Jump).
-/// * **Events without a handler are skipped,** unless you call [`keep_unhandled`](Self::keep_unhandled). An event in a
-///   version that no relay reads yet waits for one, and holds up its key.
+/// * **Events without a handler are stored as finished,** so that a [catch-up](crate::operate::CatchUp::only_unhandled) can give
+///   them to a later one. List those that you don't need with [`ignore_events`](Self::ignore_events). An event in a version that no
+///   relay reads yet waits for one, and holds up its key.
 /// * **With zero retention,** duplicates are still recognised for [`Retention::history`](crate::Retention::history), unless
 ///   you purge the inbox earlier.
 /// * **Keys and headers** that aren't UTF-8, and keys with NUL, become hexadecimal: `0x00000007`. A key of more than 400
@@ -68,11 +70,11 @@ pub struct Consumer<C, S> {
     source: C,
     relay: Relay<S>,
     reader: Reader,
+    accepts_repeats: bool,
+    build: Build,
     max_unfinished: u32,
     max_message_bytes: usize,
-    keeps_unhandled: bool,
-    /// The events of handlers in other processes. They are stored even if no such process has started yet.
-    handled_elsewhere: Vec<EventName>,
+    admission: Admission,
 }
 
 /// A consumer couldn't start.
@@ -82,6 +84,9 @@ pub enum ConsumerError {
     /// The consumer's relay couldn't start.
     #[error(transparent)]
     Relay(#[from] RelayError),
+    /// The subscription has a risk that isn't accepted.
+    #[error(transparent)]
+    Risks(SetupRisks),
     /// The broker rejects the subscription.
     #[error("subscription {subscription:?}: {error}")]
     Source {
@@ -102,20 +107,28 @@ impl fmt::Debug for ConsumerError {
 impl<C: Source, S: InboundStore + Clone> Consumer<C, S> {
     /// Creates a consumer. The tables of the store must not be those of the service's own outbox.
     pub fn new(source: C, store: S, router: Router) -> Self {
-        Self::with_relay(source, Relay::new(store, router), Vec::new())
+        Self::with_relay(source, Relay::new(store, router), &[])
     }
 
-    pub(crate) fn with_relay(source: C, relay: Relay<S>, handled_elsewhere: Vec<EventName>) -> Self {
+    pub(crate) fn with_relay(source: C, relay: Relay<S>, handled_elsewhere: &[EventName]) -> Self {
         let reader: Reader = Arc::new(|message| message.event().map(Some));
+        // The events of handlers in other processes wait for them, even if no such process has started yet.
+        let mut admission = Admission::default();
+        admission.add_handled(handled_elsewhere);
         Self {
             source,
             relay,
             reader,
+            accepts_repeats: false,
+            build: Build::default(),
             max_unfinished: 1_000_000,
             max_message_bytes: 16 * 1024 * 1024,
-            keeps_unhandled: false,
-            handled_elsewhere,
+            admission,
         }
+    }
+
+    pub(crate) fn in_build(self, build: Build) -> Self {
+        Self { build, ..self }
     }
 
     /// Changes the relay: its configuration, observers and alerts.
@@ -160,6 +173,13 @@ impl<C: Source, S: InboundStore + Clone> Consumer<C, S> {
         self
     }
 
+    /// Handles a redelivered message that has neither an id nor a position, although that can repeat its effects, also with `Tx`.
+    /// Without this, such a message becomes a dead letter. It happens on RabbitMQ and Artemis, if the producer sets no `message-id`.
+    pub fn accept_repeats(mut self) -> Self {
+        self.accepts_repeats = true;
+        self
+    }
+
     /// Stops receiving while this many stored messages are unfinished; default 1,000,000. Further messages wait in the
     /// broker. Unreadable messages don't count, nor do messages that wait only for a handler which has never run.
     pub fn max_unfinished(mut self, messages: u32) -> Self {
@@ -174,10 +194,24 @@ impl<C: Source, S: InboundStore + Clone> Consumer<C, S> {
         self
     }
 
-    /// Stores events without a handler too, instead of skipping them. They wait until a build handles them, and later
-    /// events of their key wait behind them.
+    /// Lists events that this service doesn't need, by their names without a version. In a name, `*` stands for any characters. As long
+    /// as such an event has no handler, it isn't stored, and raises no alert.
+    ///
+    /// ```
+    /// # use outbox_core::consume::*;
+    /// # fn f<C: Source, S: InboundStore + Clone>(consumer: Consumer<C, S>) -> Consumer<C, S> {
+    /// consumer.ignore_events(["orders.order-shipped", "billing.*"])
+    /// # }
+    /// ```
+    pub fn ignore_events(mut self, names: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        self.admission.ignored.extend(names.into_iter().map(Into::into));
+        self
+    }
+
+    /// Lets events without a handler wait until a build handles them, instead of storing them as finished. Later events of their key
+    /// wait behind them.
     pub fn keep_unhandled(mut self) -> Self {
-        self.keeps_unhandled = true;
+        self.admission.keeps_unhandled = true;
         self
     }
 
@@ -193,7 +227,7 @@ impl<C: Source, S: InboundStore + Clone> Consumer<C, S> {
     ///
     /// # Errors
     ///
-    /// Only at the start: those of [`Relay::run`](crate::Relay::run), or the broker rejects the subscription.
+    /// Only at the start: those of [`Relay::run`](crate::Relay::run), or the subscription is rejected or has a risk.
     ///
     /// # Cancel safety
     ///
@@ -253,7 +287,14 @@ impl<C: Source, S: InboundStore + Clone> Consumer<C, S> {
             () = shutdown => unreachable!("it never ends"),
         };
         handled?;
-        outcome.map_err(|error| ConsumerError::Source { subscription, error })
+        outcome.map_err(|error| {
+            if let SourceError::Rejected(cause) = &error
+                && let Some(risks) = cause.downcast_ref::<SetupRisks>()
+            {
+                return ConsumerError::Risks(risks.clone());
+            }
+            ConsumerError::Source { subscription, error }
+        })
     }
 
     /// Returns the relay, with the handlers for unreadable and missed messages, and the receiver that feeds it.
@@ -262,45 +303,45 @@ impl<C: Source, S: InboundStore + Clone> Consumer<C, S> {
             source,
             relay,
             reader,
+            accepts_repeats,
+            build,
             max_unfinished,
             max_message_bytes,
-            keeps_unhandled,
-            handled_elsewhere,
+            mut admission,
         } = self;
+        let reader = if accepts_repeats { reader } else { refusing_repeats(reader) };
         let subscription = source.name().to_owned();
         let store = relay.store().clone();
         if relay.retention().deletes_immediately() {
             store.keep_records();
         }
-        if relay.router().routes().is_empty() && !keeps_unhandled {
+        if relay.router().routes().is_empty() && !admission.keeps_unhandled {
             log!(
                 warn,
                 subscription,
                 "the consumer has no handlers, so it skips all events that no other relay handles; call .on(...)"
             );
         }
+        let relay = relay.map_router(jump::with_handlers);
+        admission.add_handled(relay.router().routes());
+        let admission = Arc::new(admission);
         let rereader = Rereader::new(
             &subscription,
             store.clone(),
             reader.clone(),
-            keeps_unhandled,
+            admission.clone(),
             relay.observers().clone(),
         );
-        let relay = relay.map_router(|router| rereader.add_to(jump::with_handlers(router)));
-        let mut handled = Versions::new();
-        for event in relay.router().routes().iter().chain(&handled_elsewhere) {
-            handled.entry(event.name.to_string()).or_default().insert(event.version);
-        }
+        let relay = relay.map_router(|router| rereader.add_to(router));
         let receiver = Receiver {
-            handled,
-            reported: Reported::default(),
+            admission,
             health: relay.health(),
             observers: relay.observers().clone(),
             source,
             store,
             reader,
+            build,
             max_unfinished,
-            keeps_unhandled,
             max_message_bytes,
             max_row_bytes: max_message_bytes,
             seen: SeenOffsets::new(&subscription),

@@ -1,7 +1,7 @@
 //! Reads messages of known formats: `CloudEvents` and Debezium's outbox event router.
 
 use super::{
-    Received,
+    Position, Received,
     received::{id_of, is_storable},
     text::{fits, fitted},
 };
@@ -12,7 +12,7 @@ use crate::{
     },
     publish::{HEADERS_ATTRIBUTE, PACKED_HEADERS, attribute_name},
     raise::{
-        Envelope,
+        Envelope, ReceiverIds,
         trace::{TRACEPARENT, TRACESTATE, TraceContext},
     },
     router::payload::{TOMBSTONE_HEADER, connect_payload, is_structured},
@@ -24,6 +24,24 @@ use std::{collections::BTreeMap, sync::Arc};
 
 /// A function that parses a message as an event. It returns `Ok(None)` to ignore the message.
 pub(super) type Reader = Arc<dyn Fn(&Received) -> Result<Option<Envelope>, FormatError> + Send + Sync>;
+
+/// Wraps a reader, so that a redelivered message is unreadable if its event's id is new each time. The id may come from the
+/// reader's own code, so only a second call shows that.
+pub(super) fn refusing_repeats(reader: Reader) -> Reader {
+    Arc::new(move |message| {
+        let Some(event) = reader(message)? else { return Ok(None) };
+        let id = event.message_id;
+        let is_stable = !message.redelivered
+            || message.headers.values().any(|value| value.parse().is_ok_and(|sent: MessageId| sent == id))
+            || reader(message)?.is_some_and(|again| again.message_id == id);
+        is_stable.then_some(Some(event)).ok_or_else(|| {
+            FormatError::new(
+                "it has no id, and the broker may have delivered it before; replay it if it wasn't handled, and otherwise skip \
+                 it. Let the producer set `message-id`, or call `Consumer::accept_repeats`",
+            )
+        })
+    })
+}
 
 /// Why a message can't be read as an event.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -39,6 +57,10 @@ impl FormatError {
 
 /// The header that marks an event which Debezium has read from an outbox of this library.
 pub(super) const RELAYED_BY: &str = "outbox-relayed-by";
+/// The header with a hash that tells apart the changes to which Debezium has given one id.
+pub(super) const CHANGE: &str = "outbox-change";
+/// The start of the `source` of each event from Debezium's `CloudEventsConverter`.
+const DEBEZIUM_SOURCE: &str = "/debezium/";
 /// The size of the `event_type` column.
 const MAX_EVENT_TYPE_BYTES: usize = 200;
 const BATCH: &str = "application/cloudevents-batch";
@@ -136,6 +158,8 @@ impl Parts {
             .headers
             .extend(self.attributes.into_iter().map(|(name, value)| (format!("ce_{name}"), value)));
         envelope.headers.extend(self.packed.clone());
+        // Debezium passes this header on. It names handlers of the producer.
+        envelope.headers.remove(ReceiverIds::HEADER);
         // If the producer's own headers fill the column, drop the headers that were added in transit.
         for added in ["message-id", "ce_source", RELAYED_BY] {
             if envelope.headers.contains_key(added)
@@ -161,7 +185,7 @@ impl Received {
         let body = without_bom(&self.payload);
         let content_type = self.header("content-type").unwrap_or_default().trim().to_ascii_lowercase();
         let payload = if content_type.starts_with(STRUCTURED) && !body.is_empty() {
-            structured(body, &mut parts)?
+            self.structured(body, &mut parts)?
         } else if content_type.starts_with(BATCH) {
             return Err(FormatError::new(
                 "it is a batch of CloudEvents; let the producer send a message for each event",
@@ -177,7 +201,7 @@ impl Received {
             parts.attributes.extend(attributes);
             unquoted(json(connect_payload(body).unwrap_or(body))?)
         } else if is_structured(body) {
-            structured(body, &mut parts)?
+            self.structured(body, &mut parts)?
         } else if body.is_empty() {
             return Err(FormatError::new(
                 "it has no payload, and no attributes of a CloudEvent; to ignore tombstones, check \
@@ -191,10 +215,30 @@ impl Received {
         envelope(self, parts, payload)
     }
 
+    /// Parses a CloudEvent in structured mode, and undoes the peculiarities of Debezium's `CloudEventsConverter`.
+    fn structured(&self, body: &[u8], parts: &mut Parts) -> Result<String, FormatError> {
+        let data = structured(body, parts)?;
+        let attribute = |name| parts.attributes.get(name).map_or("", String::as_str);
+        if !attribute("source").starts_with(DEBEZIUM_SOURCE) {
+            return Ok(data);
+        }
+        let data = connect_payload(data.as_bytes()).map(json).transpose()?.unwrap_or(data);
+        // By default the id is a position in the database's log, which all rows of a snapshot or of a bulk write share.
+        if attribute("id").parse::<MessageId>().is_err() {
+            // On Kafka, a record without a key is from a table without one. Only the offset tells its equal rows apart.
+            let of_kafka = |position: &&Position| position.partition.starts_with(&format!("{}/", self.topic));
+            let offset = || self.position.as_ref().filter(of_kafka).map(|_| self.derived_id().to_string());
+            let row = self.key.clone().or_else(offset).unwrap_or_default();
+            let change = id_of(&[&self.topic, attribute("iodebeziumtable"), attribute("time"), &row, &data]);
+            parts.headers.insert(CHANGE.to_owned(), change.to_string());
+        }
+        Ok(unquoted(data))
+    }
+
     /// Parses the payload as an `event`, for messages that don't name their event type. The event's id comes from the
     /// header `id` or `message-id`, or else from the message's position in the broker's log.
     ///
-    /// RabbitMQ has no positions, so it can deliver a message without an id twice as two events.
+    /// A message with neither gets a new id, so a consumer [refuses its redelivery](super::Consumer::accept_repeats).
     ///
     /// The whole body becomes the payload. To rename a CloudEvent, call [`event`](Self::event) instead, and set the
     /// `event_type` of its result.
@@ -316,7 +360,8 @@ fn envelope(message: &Received, mut parts: Parts, payload: String) -> Result<Env
         return Err(FormatError(format!("{event} isn't a name of an event")));
     }
     let source = parts.attributes.get("source").unwrap_or(&message.topic).clone();
-    let id = match parts.take("id").map(|id| (id.parse::<MessageId>(), id)) {
+    let id = parts.take("id").or_else(|| message.id_without_position().map(str::to_owned));
+    let id = match id.map(|id| (id.parse::<MessageId>(), id)) {
         Some((Ok(id), _)) => id,
         // Another kind of id becomes a UUID. Operators also see the producer's own one.
         Some((Err(_), id)) => {
@@ -354,4 +399,17 @@ fn aggregate(subject: &str) -> Option<(String, String)> {
     let (kind, id) = subject.split_once('/').filter(|(kind, id)| !kind.is_empty() && !id.is_empty())?;
     (fits(kind, MAX_AGGREGATE_TYPE_BYTES) && fits(id, MAX_AGGREGATE_ID_BYTES))
         .then(|| (kind.to_owned(), id.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_receivers_of_the_producer_are_dropped() {
+        let packed = BTreeMap::from([(ReceiverIds::HEADER.to_owned(), "broker.orders".to_owned())]);
+        let mut envelope = Envelope::stored(MessageId::new(), "a.b".to_owned(), 1, "{}".to_owned());
+        Parts { headers: packed.clone(), packed, ..Parts::default() }.move_into(&mut envelope);
+        assert_eq!(envelope.headers, BTreeMap::new());
+    }
 }

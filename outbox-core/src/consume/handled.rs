@@ -1,4 +1,4 @@
-//! Which events are handled on a set of tables. Others aren't stored there, because they would block their keys.
+//! Which events are handled on a set of tables. Others are stored as finished, because they would block their keys.
 
 use crate::store::Control;
 use std::collections::{BTreeMap, BTreeSet};

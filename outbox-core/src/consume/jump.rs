@@ -3,14 +3,14 @@
 //! A report is stored as an event of its own, whose handler fails. So it becomes a dead letter: it raises the same alerts,
 //! shows in the same tools, and stays until an operator skips it.
 
-use super::FormatError;
+use super::{FormatError, received::id_of};
 use crate::{
     event::{EventName, MISSED_MESSAGES, MessageId, REWOUND_PARTITION},
     handler::{Call, ErasedHandler, HandlerError},
     raise::Envelope,
     router::Router,
 };
-use chrono::{SubsecRound, Utc};
+use chrono::{DateTime, SubsecRound, Utc};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -43,11 +43,44 @@ impl Jump {
     /// Builds the event that reports this offset gap or rewind. The event becomes a dead letter, for operators to see.
     pub(super) fn envelope(&self, subscription: &str) -> Envelope {
         let event = if self.missed > 0 { Self::MISSED } else { Self::REWOUND };
-        let payload = serde_json::json!(self).to_string();
-        let mut envelope =
-            Envelope::stored(MessageId::new(), event.name.into_owned(), event.version, payload);
-        envelope.occurred_at = Utc::now().trunc_subsecs(6);
-        envelope.with_header("subscription", subscription)
+        report(MessageId::new(), event, self, subscription)
+    }
+}
+
+fn report(id: MessageId, event: EventName, payload: &impl Serialize, subscription: &str) -> Envelope {
+    let payload = serde_json::json!(payload).to_string();
+    let mut envelope = Envelope::stored(id, event.name.into_owned(), event.version, payload);
+    envelope.occurred_at = Utc::now().trunc_subsecs(6);
+    envelope.with_header("subscription", subscription)
+}
+
+/// A period whose messages were older than the broker's retention before the consumer got to them.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Expiry {
+    pub(super) sent_from: DateTime<Utc>,
+    pub(super) sent_until: DateTime<Utc>,
+}
+
+impl Expiry {
+    /// Builds the event that reports the period. All instances that find it derive the same id, so it is stored once.
+    pub(super) fn envelope(&self, subscription: &str) -> Envelope {
+        report(
+            id_of(&["expired", subscription, &self.sent_from.to_rfc3339()]),
+            Jump::MISSED,
+            self,
+            subscription,
+        )
+    }
+}
+
+impl fmt::Display for Expiry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { sent_from, sent_until } = self;
+        write!(
+            f,
+            "the consumer was down or behind for longer than the broker keeps messages, so the broker may have deleted those that \
+             were sent from {sent_from} to about {sent_until}; let the producer send them again, and let the broker keep more"
+        )
     }
 }
 
@@ -88,8 +121,11 @@ pub(super) fn joined(mut jumps: Vec<Jump>) -> Vec<Jump> {
 pub(super) fn with_handlers(router: Router) -> Router {
     let fail = || -> Box<ErasedHandler> {
         Box::new(|call: &Call| {
-            let jump = serde_json::from_str::<Jump>(call.context().payload());
-            let text = jump.map_or_else(|_| "its row isn't a report".to_owned(), |jump| jump.to_string());
+            let payload = call.context().payload();
+            let text = serde_json::from_str::<Jump>(payload)
+                .map(|jump| jump.to_string())
+                .or_else(|_| serde_json::from_str::<Expiry>(payload).map(|expiry| expiry.to_string()))
+                .unwrap_or_else(|_| "its row isn't a report".to_owned());
             Err(HandlerError::terminal(FormatError::new(format!("{text}. Then skip this dead letter"))))
         })
     };

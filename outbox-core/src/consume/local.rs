@@ -2,7 +2,7 @@
 
 use super::{PositionChange, Received, local_filter::Filter, store::InboundStore};
 use crate::{
-    publish::{DestinationProblem, Outgoing, PublishError, Publisher},
+    publish::{DestinationProblem, Order, Outgoing, PublishError, Publisher},
     raise::Envelope,
     wake::wake_relays_of,
 };
@@ -17,9 +17,10 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 ///
 /// A copy keeps what is left of its event's `give_up_after`.
 ///
-/// **Events without a handler aren't copied,** because they would block their ordering keys. The handlers of all relays on
+/// **Events without a handler are stored as finished,** because they would block their ordering keys. A
+/// [catch-up](crate::operate::CatchUp::only_unhandled) can give them to a later handler. The handlers of all relays on
 /// the tables count, also of programs that aren't running. If another program gets a new handler, deploy it before the event
-/// is raised, or call [`keep_unhandled`](Self::keep_unhandled). Until a relay has run on the tables, all events are copied.
+/// is raised, or call [`keep_unhandled`](Self::keep_unhandled). Until a relay has run on the tables, all events wait for one.
 ///
 /// ```
 /// # use outbox_core as outbox_seaorm;
@@ -38,7 +39,7 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 #[derive(Clone)]
 pub struct LocalPublisher<S> {
     store: S,
-    /// The filter that skips events without a handler. If it is `None`, all events are copied.
+    /// The filter that finds events without a handler. If it is `None`, all events wait for one.
     filter: Option<Arc<Filter>>,
     /// Messages that wait for the next transaction.
     waiting: Arc<Mutex<Vec<Waiting>>>,
@@ -58,8 +59,7 @@ impl<S: InboundStore + Clone> LocalPublisher<S> {
         Self { store, filter: Some(Arc::default()), waiting: Arc::default(), storing: Arc::default() }
     }
 
-    /// Copies events without a handler too. They wait until a build handles them, and later events of their key wait behind
-    /// them.
+    /// Lets events without a handler wait until a build handles them. Later events of their key wait behind them.
     #[must_use]
     pub fn keep_unhandled(self) -> Self {
         Self { filter: None, ..self }
@@ -72,11 +72,11 @@ impl<S: InboundStore + Clone> LocalPublisher<S> {
 
 impl<S: InboundStore + Clone> Publisher for LocalPublisher<S> {
     async fn publish(&self, message: Outgoing) -> Result<(), PublishError> {
-        let event = Received::from(&message).event().map_err(PublishError::rejected)?;
+        let mut event = Received::from(&message).event().map_err(PublishError::rejected)?;
         if let Some(filter) = &self.filter
             && !filter.admits(&self.store, &event.event_type).await?
         {
-            return Ok(());
+            event = event.without_handler();
         }
         let mut event = event.with_time_left(message.time_left);
         if let Some((kind, subject)) = message.ambiguous_type.zip(message.attributes.get("subject"))
@@ -108,6 +108,14 @@ impl<S: InboundStore + Clone> Publisher for LocalPublisher<S> {
 
     async fn check(&self, _: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
         self.store.check().await.map(|()| Vec::new()).map_err(PublishError::rejected)
+    }
+
+    async fn order_of(&self, _: &[String]) -> Result<Order, PublishError> {
+        Ok(Order::KEPT)
+    }
+
+    fn is_local(&self) -> bool {
+        true
     }
 }
 

@@ -1,4 +1,4 @@
-//! Decides which events a `LocalPublisher` copies.
+//! Decides which events of a `LocalPublisher` have a handler.
 
 use super::handled::handled_names;
 use crate::{origin::log, publish::PublishError, relay::is_of_this_process, store::OutboxStore};
@@ -35,7 +35,7 @@ struct HandledCache {
 }
 
 impl Filter {
-    /// Returns whether to copy an event to the consumer's tables. Returns a retryable error while a relay
+    /// Returns whether an event has to wait for a handler on the consumer's tables. Returns a retryable error while a relay
     /// that handles the event may still be starting.
     pub(super) async fn admits(&self, store: &dyn OutboxStore, name: &str) -> Result<bool, PublishError> {
         let arrived = Instant::now();
@@ -66,7 +66,7 @@ impl Filter {
             log!(
                 warn,
                 event = name,
-                "no relay on the tables of the `LocalPublisher` handles this event; it isn't copied"
+                "no relay on the tables of the `LocalPublisher` handles this event; it is skipped, and kept for a catch-up until it is purged"
             );
         }
         Ok(false)

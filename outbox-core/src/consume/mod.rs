@@ -27,11 +27,12 @@ pub use identity::{KnownEvents, Records};
 pub use jump::Jump;
 pub use local::LocalPublisher;
 pub use received::{Bytes, Position, Received};
+pub(crate) use receiver::Build;
 pub use store::{InboundStore, PositionChange};
 pub use text::bytes_as_text;
 
 use crate::publish::PublishError;
-use std::{error::Error, fmt, future::Future};
+use std::{collections::BTreeSet, error::Error, fmt, future::Future, time::Duration};
 
 /// Where a subscription continues: the next offset of each partition.
 pub type Positions = std::collections::BTreeMap<String, u64>;
@@ -95,6 +96,38 @@ pub trait Source: Send + 'static {
     /// The stable name of the subscription, such as that of its consumer group.
     fn name(&self) -> &str;
 
+    /// The name that the subscription had before. If the present name has no stored positions, it gets those of the former one.
+    fn former_name(&self) -> Option<&str> {
+        None
+    }
+
+    /// Lets a broker that keeps the offsets continue where the [former name](Self::former_name) has stopped. The consumer calls it
+    /// with that name's stored positions, before it copies them.
+    ///
+    /// # Errors
+    ///
+    /// As [`connect`](Self::connect).
+    fn copy_offsets(&mut self, _former: &Positions) -> impl Future<Output = Result<(), SourceError>> + Send {
+        async { Ok(()) }
+    }
+
+    /// Returns those of `partitions` that this subscription, which has no stored positions, would read from their beginning. The
+    /// consumer passes those of other subscriptions, to refuse a new name that would repeat their events.
+    ///
+    /// # Errors
+    ///
+    /// As [`connect`](Self::connect).
+    fn starting_over(
+        &mut self,
+        _partitions: BTreeSet<String>,
+    ) -> impl Future<Output = Result<BTreeSet<String>, SourceError>> + Send {
+        async { Ok(BTreeSet::new()) }
+    }
+
+    /// Sets the random id of the consumer's tables, before each [`connect`](Self::connect). It is called only if the
+    /// [broker keeps the offsets](Self::broker_keeps_offsets), so that the source can detect an instance with other tables.
+    fn set_database(&mut self, _id: u64) {}
+
     /// Connects, and continues after the last acknowledged message, or at the stored positions. Messages that
     /// are received again are ignored.
     ///
@@ -126,6 +159,12 @@ pub trait Source: Send + 'static {
     /// them to [`connect`](Self::connect), and reports a partition that rewinds to an earlier offset.
     fn broker_keeps_offsets(&self) -> bool {
         false
+    }
+
+    /// How long the broker keeps a message, if it deletes older ones and has no offsets that would show a gap. The consumer reports
+    /// when it has been that far behind.
+    fn retention(&self) -> Option<Duration> {
+        None
     }
 
     /// Takes the offset jumps since the last call: gaps of missed messages, and rewound partitions. Each is

@@ -55,8 +55,16 @@ impl SeenOffsets {
 
     /// Sets a partition's next expected offset to just after this position, even if that moves it backwards.
     pub(super) fn seek_past(&mut self, position: &Position) {
-        self.next.insert(self.key(position), position.offset + 1);
-        self.unwritten.insert(self.key(position), position.offset + 1);
+        self.set(&self.key(position), position.offset + 1);
+    }
+
+    pub(super) fn get(&self, key: &str) -> Option<u64> {
+        self.next.get(key).copied()
+    }
+
+    pub(super) fn set(&mut self, key: &str, next: u64) {
+        self.next.insert(key.to_owned(), next);
+        self.unwritten.insert(key.to_owned(), next);
     }
 
     pub(super) fn is_due(&self) -> bool {

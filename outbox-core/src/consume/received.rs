@@ -27,6 +27,9 @@ pub struct Received {
     /// When the message was published, if the broker records that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub published_at: Option<DateTime<Utc>>,
+    /// Whether the broker may have delivered the message before. A source needn't set it for a message with a position.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub redelivered: bool,
     /// The payload.
     pub payload: Bytes,
 }
@@ -52,6 +55,7 @@ impl Received {
             headers: BTreeMap::new(),
             correlation_id: None,
             published_at: None,
+            redelivered: false,
             payload,
         }
     }
@@ -90,8 +94,13 @@ impl Received {
         found.map(|(_, value)| &**value)
     }
 
+    /// Returns the header `message-id` of a message without a position. It is then all that can reveal a redelivery.
+    pub(super) fn id_without_position(&self) -> Option<&str> {
+        self.header("message-id").filter(|id| !id.is_empty() && self.position.is_none())
+    }
+
     /// Derives an id for a message that has none. With a position, the id is stable across redeliveries.
-    /// Without a position it is always new, because a duplicate does less harm than a lost message.
+    /// Without a position it is always new, because equal messages needn't be duplicates.
     pub(super) fn derived_id(&self) -> MessageId {
         let Some(Position { partition, offset }) = &self.position else { return MessageId::new() };
         // Positions repeat when a topic is created again.

@@ -1,5 +1,10 @@
 //! Receives messages, stores them and acknowledges them.
 
+mod connect;
+mod retention;
+
+pub(crate) use connect::Build;
+
 use super::{
     Jump, PositionChange, Positions, Received, Source, SourceError,
     format::Reader,
@@ -7,7 +12,7 @@ use super::{
     jump,
     offsets::SeenOffsets,
     store::{InboundStore, backlog},
-    unhandled::{Reported, Versions, skip_warning},
+    unhandled::Admission,
     unreadable,
 };
 use crate::{
@@ -18,7 +23,8 @@ use crate::{
     store::{STORE_TIMEOUT, StoreError, StoreErrorKind, with_time_limit},
     wake::wake_relays_of,
 };
-use std::{collections::BTreeSet, convert::Infallible, future::Future, time::Duration};
+use chrono::{DateTime, Utc};
+use std::{collections::BTreeSet, convert::Infallible, future::Future, sync::Arc, time::Duration};
 use tokio::{
     sync::{oneshot, watch},
     time::{Instant, sleep, timeout},
@@ -42,10 +48,8 @@ pub(super) struct Receiver<C, S> {
     pub(super) source: C,
     pub(super) store: S,
     pub(super) reader: Reader,
-    /// The events that the consumer handles.
-    pub(super) handled: Versions,
-    /// The unhandled event versions for which a warning was already logged.
-    pub(super) reported: Reported,
+    pub(super) admission: Arc<Admission>,
+    pub(super) build: Build,
     pub(super) max_unfinished: u32,
     /// The configured maximum payload size, from `Consumer::max_message_bytes`.
     pub(super) max_message_bytes: usize,
@@ -54,8 +58,6 @@ pub(super) struct Receiver<C, S> {
     /// The offsets received so far, used to detect a rewound partition. They are empty unless the broker
     /// keeps the offsets.
     pub(super) seen: SeenOffsets,
-    /// Whether events without a handler are stored.
-    pub(super) keeps_unhandled: bool,
     pub(super) health: RelayHealth,
     pub(super) observers: Observers,
     /// The number of messages that can still be stored before the backlog is checked against `max_unfinished` again.
@@ -176,24 +178,6 @@ impl<C: Source, S: InboundStore + Clone> Receiver<C, S> {
         }
     }
 
-    async fn connect(&mut self, stop: &mut watch::Receiver<bool>) -> Result<(), ReceiveEnd> {
-        // Connect only when there is capacity: clients prefetch messages, and RabbitMQ deletes those that are
-        // redelivered too often.
-        self.wait_for_capacity(stop).await?;
-        let store = self.store.clone();
-        let name = self.source.name().to_owned();
-        self.positions = self.retry_store(stop, "read positions", || store.positions(&name)).await?;
-        let accepted = self.retry_store(stop, "read limits", || store.max_payload_bytes()).await?;
-        self.max_row_bytes = accepted.min(self.max_message_bytes);
-        if self.source.broker_keeps_offsets() {
-            self.seen.load(self.positions.clone());
-        }
-        or_stop(stop, self.source.connect(&self.positions)).await??;
-        // A new subscription stores its starting positions, to detect messages that are deleted while it is
-        // disconnected.
-        self.store_and_acknowledge(stop, &[]).await.map(drop)
-    }
-
     /// Receives and stores messages until an error or shutdown. Resets `backoff` only after a new event or after
     /// `MAX_BACKOFF` without an error, because an error can recur after each successful connect.
     async fn receive(
@@ -219,6 +203,7 @@ impl<C: Source, S: InboundStore + Clone> Receiver<C, S> {
                 let behind = or_stop(stop, self.source.behind()).await??;
                 let subscription = self.source.name();
                 self.observers.notify(&Observed::Behind { subscription, messages: behind });
+                self.track_retention(stop, (behind == 0).then_some(DateTime::<Utc>::MAX_UTC)).await?;
                 self.store_and_acknowledge(stop, &[]).await?;
                 if behind > 0 && was_behind && !has_received {
                     let error = format!("{behind} messages are waiting, and the broker delivers none");
@@ -264,6 +249,7 @@ impl<C: Source, S: InboundStore + Clone> Receiver<C, S> {
     ) -> Result<u64, ReceiveEnd> {
         let jumps = jump::joined(self.source.take_jumps());
         self.report_jumps(stop, &jumps).await?;
+        self.track_retention(stop, received.iter().filter_map(|message| message.published_at).min()).await?;
         if received.is_empty() {
             self.store_events(stop, Vec::new()).await?;
         }
@@ -345,38 +331,16 @@ impl<C: Source, S: InboundStore + Clone> Receiver<C, S> {
                 ignored += 1;
                 continue;
             };
-            match self.handled.get(&*event.event_type) {
-                Some(versions) if versions.contains(&event.event_version) => {}
-                Some(_) => self.reported.report(
-                    self.source.name(),
-                    &event,
-                    "this build doesn't read this version; its events wait for one that does",
-                ),
-                None if self.keeps_unhandled => {
-                    self.reported.report(
-                        self.source.name(),
-                        &event,
-                        "no handler reads this event; its messages wait for one that does",
-                    );
-                }
-                None => {
-                    let relays = match &mut relays {
-                        Some(relays) => relays,
-                        none => none.insert(self.events_handled_by_relays(stop).await?),
-                    };
-                    if !relays.contains(&*event.event_type) {
-                        self.reported.report(
-                            self.source.name(),
-                            &event,
-                            &skip_warning(self.source.name(), &self.handled),
-                        );
-                        continue;
-                    }
-                }
+            if relays.is_none() && self.admission.needs_relays(&event) {
+                relays = Some(self.events_handled_by_relays(stop).await?);
             }
+            let Some(event) = self.admission.admit(&subscription, event, relays.as_ref()) else {
+                ignored += 1;
+                continue;
+            };
             events.push((if event.payload.len() > limit { unreadable() } else { event }, message));
         }
-        let kept = events.len() as u64;
+        let kept = events.iter().filter(|(event, _)| !event.is_unhandled()).count() as u64;
         let skipped = received.len() as u64 - kept - ignored;
         let stored = self.store_events(stop, events).await?;
         if stored > 0 {

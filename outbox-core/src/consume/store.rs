@@ -21,7 +21,10 @@ pub struct PositionChange {
 #[async_trait]
 pub trait InboundStore: OutboxStore {
     /// Stores events and positions in one transaction. Skips [duplicates](super::KnownEvents), and returns
-    /// the number of new events.
+    /// the number of new events that have a handler.
+    ///
+    /// An event without a handler is stored as dispatched and resolved. A copy with a handler replaces that row, unless its progress
+    /// shows that a catch-up has delivered it.
     ///
     /// Returns `None` and stores nothing if a stored position isn't the expected one. Then another instance has received the
     /// messages.
@@ -47,6 +50,20 @@ pub trait InboundStore: OutboxStore {
     ///
     /// The database's error.
     async fn positions(&self, subscription: &str) -> Result<Positions, StoreError>;
+
+    /// Lists the stored positions of all subscriptions, each as `SUBSCRIPTION/PARTITION`.
+    ///
+    /// # Errors
+    ///
+    /// The database's error.
+    async fn position_names(&self) -> Result<Vec<String>, StoreError>;
+
+    /// Whether dispatched rows may have been deleted, so that they no longer reveal duplicates.
+    ///
+    /// # Errors
+    ///
+    /// The database's error.
+    async fn has_purged(&self) -> Result<bool, StoreError>;
 
     /// The size of the largest payload that the database accepts.
     ///

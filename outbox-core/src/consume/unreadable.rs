@@ -12,13 +12,12 @@
 
 use super::{
     FormatError, Position, PositionChange, Received, format::Reader, handled::handled_names, received::id_of,
-    store::InboundStore, text::fitted,
+    store::InboundStore, text::fitted, unhandled::Admission,
 };
 use crate::{
     event::{EventInfo, EventName, MAX_ORDERING_KEY_BYTES, UNREADABLE_MESSAGE},
     handler::{Call, ErasedHandler, HandlerError, MessageContext},
     observe::{Observed, Observers},
-    origin::log,
     raise::Envelope,
     router::Router,
     store::StoreError,
@@ -26,16 +25,15 @@ use crate::{
 };
 use chrono::{SubsecRound, Utc};
 use serde::{Deserialize, Serialize};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The header that names the subscription that received an unreadable message. Rows from older versions lack the
 /// header, so any consumer may try to parse those rows again.
 const SUBSCRIPTION: &str = "subscription";
+
+/// The header that marks the copy of an unreadable message which an operator has replayed.
+const REPLAYED: &str = "outbox-replayed";
 
 /// The maximum number of headers that are stored of an oversized message.
 const KEPT_HEADERS: usize = 32;
@@ -105,6 +103,9 @@ fn forwarded(cx: &MessageContext, subscription: &str) -> Envelope {
         row.ordering_key.map(|key| fitted(&format!("passed-on.{key}"), MAX_ORDERING_KEY_BYTES));
     row.event_type = event.name;
     row.event_version = event.version;
+    if cx.row().replay > 0 {
+        row = row.with_header(REPLAYED, "true");
+    }
     row.with_causation_id(cx.message_id())
 }
 
@@ -132,8 +133,7 @@ pub(super) struct Rereader<S> {
     subscription: String,
     store: S,
     reader: Reader,
-    /// The names of the events that the consumer handles. `None` if it stores all events.
-    handled: Option<BTreeSet<String>>,
+    admission: Arc<Admission>,
     observers: Observers,
 }
 
@@ -142,22 +142,13 @@ impl<S: InboundStore + Clone> Rereader<S> {
         subscription: &str,
         store: S,
         reader: Reader,
-        keeps_unhandled: bool,
+        admission: Arc<Admission>,
         observers: Observers,
     ) -> Self {
-        Self {
-            subscription: subscription.to_owned(),
-            store,
-            reader,
-            handled: (!keeps_unhandled).then(BTreeSet::new),
-            observers,
-        }
+        Self { subscription: subscription.to_owned(), store, reader, admission, observers }
     }
 
-    pub(super) fn add_to(mut self, router: Router) -> Router {
-        if let Some(handled) = &mut self.handled {
-            handled.extend(router.routes().iter().map(|event| event.name.to_string()));
-        }
+    pub(super) fn add_to(self, router: Router) -> Router {
         // A router needs `'static` names. This leaks one name each time a consumer starts.
         let own = EventInfo::untyped(event_of(&self.subscription).name.into_owned().leak());
         let shared = Arc::new(self);
@@ -172,7 +163,15 @@ impl<S: InboundStore + Clone> Rereader<S> {
             if let Some(other) = cx.header(SUBSCRIPTION).filter(|name| *name != self.subscription) {
                 return Ok(Box::pin(this.pass_on(forwarded(cx, other))));
             }
-            let message = stored_message(cx.payload()).map_err(HandlerError::terminal)?;
+            let mut message = stored_message(cx.payload()).map_err(HandlerError::terminal)?;
+            // With a replay, an operator asks for the message although it may be a repeat.
+            message.redelivered &= cx.row().replay == 0 && cx.header(REPLAYED).is_none();
+            if !message.redelivered && message.id_without_position().is_none() {
+                // If this call is repeated, it must derive the same id.
+                message
+                    .position
+                    .get_or_insert(Position { partition: cx.message_id().to_string(), offset: 0 });
+            }
             let event = (self.reader)(&message).map_err(HandlerError::terminal)?;
             let row = &cx.row().envelope;
             if row.ordering_key.is_some() && row.event_type == UNREADABLE_MESSAGE.event_type {
@@ -191,26 +190,28 @@ impl<S: InboundStore + Clone> Rereader<S> {
 
     async fn store_event(&self, event: Envelope) -> Result<(), StoreError> {
         let subscription = &*self.subscription;
-        if !self.is_handled(&event.event_type).await? {
-            let event = event.event_name();
-            log!(warn, subscription, %event, "no relay handles the event of this message, so it is skipped");
+        let relays = if self.admission.needs_relays(&event) {
+            Some(handled_names(&self.store.control(None).await?))
+        } else {
+            None
+        };
+        let Some(event) = self.admission.admit(subscription, event, relays.as_ref()) else {
+            self.observers.notify(&Observed::Discarded { subscription, duplicates: 0, ignored: 1 });
+            return Ok(());
+        };
+        let is_unhandled = event.is_unhandled();
+        let is_new = self.store(event).await?;
+        if is_unhandled {
             self.observers.notify(&Observed::Received {
                 subscription,
                 stored: 0,
                 skipped: 1,
                 took: Duration::ZERO,
             });
-        } else if !self.store(event).await? {
+        } else if !is_new {
             self.observers.notify(&Observed::Discarded { subscription, duplicates: 1, ignored: 0 });
         }
         Ok(())
-    }
-
-    async fn is_handled(&self, name: &str) -> Result<bool, StoreError> {
-        if self.handled.as_ref().is_none_or(|own| own.contains(name)) {
-            return Ok(true);
-        }
-        Ok(handled_names(&self.store.control(None).await?).contains(name))
     }
 
     /// Stores a row, and returns whether it is new.

@@ -3,7 +3,6 @@
 use super::EventName;
 use serde::de::DeserializeOwned;
 use serde_json::error::Category;
-use std::error::Error;
 
 /// A stored payload that cannot be turned into an event. Retrying doesn't help.
 ///
@@ -69,17 +68,6 @@ impl DecodeError {
     }
 }
 
-/// The kind and position of a `serde_json` error, without its message, which quotes payload values.
-fn json_error_summary(error: &serde_json::Error) -> String {
-    let kind = match error.classify() {
-        Category::Data => "the JSON does not match the type",
-        Category::Syntax => "the JSON is not valid",
-        Category::Eof => "the JSON is cut off",
-        Category::Io => "the JSON could not be read or written",
-    };
-    format!("{kind} (line {}, column {})", error.line(), error.column())
-}
-
 /// The parts of a `serde_json` error that come from the type and not from the payload.
 fn problem(error: &serde_json::Error) -> Option<String> {
     let text = error.to_string();
@@ -94,11 +82,6 @@ fn problem(error: &serde_json::Error) -> Option<String> {
     let is_about_type =
         ["invalid type: ", "invalid value: ", "invalid length "].iter().any(|start| found.starts_with(start));
     is_about_type.then(|| format!("expected {expected}"))
-}
-
-/// An error's message. For `serde_json` errors, only kind and position: their messages quote payload values.
-pub(crate) fn safe_message(error: &(dyn Error + 'static)) -> String {
-    error.downcast_ref().map_or_else(|| error.to_string(), json_error_summary)
 }
 
 /// Parses JSON. Errors contain only the position.

@@ -26,7 +26,6 @@ pub use upcast::{PayloadReader, Upcast};
 
 pub use upcast::{Chain, JsonUpcast, upcast_json};
 
-pub(crate) use decode::safe_message;
 pub(crate) use depth::depth;
 pub(crate) use encode::encode;
 pub(crate) use info::{EventInfo, MISSED_MESSAGES, REWOUND_PARTITION, UNREADABLE_MESSAGE};
@@ -232,6 +231,18 @@ pub enum EventError {
         message_id: MessageId,
         /// The name of the invalid field, such as `aggregate id`.
         field: &'static str,
+    },
+    /// The application has set a header that decides which handlers get the event.
+    #[error(
+        "event {event} ({message_id}) has the header {header}, which only a backfill may set. Nothing was saved; remove or rename the header"
+    )]
+    ReservedHeader {
+        /// Name and version of the event.
+        event: EventName,
+        /// The event's id.
+        message_id: MessageId,
+        /// The name of the header.
+        header: &'static str,
     },
     /// An event with `ordering = aggregate` was appended without an aggregate.
     #[error(

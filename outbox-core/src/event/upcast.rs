@@ -1,6 +1,7 @@
 //! Converts payloads of older versions ("upcasting").
 
-use super::{DecodeError, OutboxEvent, decode::safe_message, decode_json};
+use super::{DecodeError, OutboxEvent, decode_json};
+use crate::mask::{mask, masked_message};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::{
@@ -83,13 +84,13 @@ impl PayloadReader {
     }
 }
 
-/// The message of a conversion error, which can also be a boxed one. See [`safe_message`].
+/// Returns the masked message of a conversion error, which can also be a boxed one.
 fn conversion_message<E: Display + 'static>(error: &E) -> String {
     let any: &dyn Any = error;
     let json = any.downcast_ref::<serde_json::Error>().map(|error| error as &(dyn Error + 'static));
     let boxed = || any.downcast_ref::<Box<dyn Error + Send + Sync>>().map(|error| &**error as _);
     let local = || any.downcast_ref::<Box<dyn Error>>().map(|error| &**error);
-    json.or_else(boxed).or_else(local).map_or_else(|| error.to_string(), safe_message)
+    json.or_else(boxed).or_else(local).map_or_else(|| mask(&error.to_string()), masked_message)
 }
 
 /// Reads a payload as `P` and converts it to `E`.

@@ -186,6 +186,12 @@ impl MessageContext {
         self.row.attempts
     }
 
+    /// Whether this is the first claim of the original row, and so neither a retry, a replay nor a delivery. For adaptors.
+    #[doc(hidden)]
+    pub fn is_first_claim(&self) -> bool {
+        self.row.claims == 1 && self.row.replay == 0 && !self.row.id.is_delivery()
+    }
+
     /// A number that grows with each claim of the row. Other systems can reject smaller numbers than the highest they have
     /// seen: they come from a relay that has lost its lease.
     pub fn fencing_token(&self) -> i64 {

@@ -1,15 +1,12 @@
 //! Errors of handlers.
 
 use crate::{
-    event::safe_message,
+    mask::{MAX_SOURCES, masked_message},
     row::{ErrorClass, Failure, MAX_ERROR_CHARS},
 };
 use std::{error::Error, fmt, iter::successors, time::Duration};
 
 type ErrorSource = Box<dyn Error + Send + Sync>;
-
-/// Maximum number of error sources to inspect, because a chain of sources can be circular.
-pub(crate) const MAX_SOURCES: usize = 100;
 
 /// An error of a handler, and what the relay does about it.
 ///
@@ -45,12 +42,14 @@ pub struct HandlerError {
     retry_after: Option<Duration>,
     /// Whether the failure affects only this event, so that the handler is still called for others.
     only_this_event: bool,
+    /// Whether the request has certainly had no effect.
+    is_not_sent: bool,
     source: ErrorSource,
 }
 
 impl HandlerError {
     fn new(class: ErrorClass, error: impl Into<ErrorSource>) -> Self {
-        Self { class, retry_after: None, only_this_event: false, source: error.into() }
+        Self { class, retry_after: None, only_this_event: false, is_not_sent: false, source: error.into() }
     }
 
     /// A temporary error: the message is retried. Also converts values that aren't a `std::error::Error`, such as
@@ -81,6 +80,26 @@ impl HandlerError {
         Self::new(ErrorClass::Uncertain, error)
     }
 
+    /// Marks an error as that of a request that has certainly had no effect, for example because the connection was
+    /// refused. Only such an error lets a [`Step`](super::Step) or a handler with [`AtMostOnce`](super::AtMostOnce) call
+    /// again. A timeout, a reset connection and most 5xx responses don't qualify.
+    ///
+    /// The error keeps its class, as in `HandlerError::not_sent(HandlerError::unavailable(error))`.
+    pub fn not_sent(error: impl Into<Self>) -> Self {
+        Self { is_not_sent: true, ..error.into() }
+    }
+
+    /// Whether the call that has returned this error may be repeated, although its effect mustn't be.
+    pub(crate) fn allows_another_call(&self) -> bool {
+        self.is_not_sent && self.class != ErrorClass::Uncertain
+    }
+
+    /// Creates an error with the class, the text and the delay of a failure.
+    pub(crate) fn of_failure(failure: Failure) -> Self {
+        let Failure { class, error, retry_after, only_this_event } = failure;
+        Self { retry_after, only_this_event, ..Self::new(class, error) }
+    }
+
     /// The row's lease was lost, so the handler's effects must be rolled back. For implementations of
     /// [`Finish`](super::Finish).
     #[doc(hidden)]
@@ -92,8 +111,8 @@ impl HandlerError {
     pub(crate) fn inheriting_class(error: ErrorSource) -> Self {
         let mut sources = successors(error.source(), |error| (*error).source()).take(MAX_SOURCES);
         match sources.find_map(|source| source.downcast_ref()) {
-            Some(&ClassMarker(Self { class, retry_after, only_this_event, .. })) => {
-                Self { class, retry_after, only_this_event, source: error }
+            Some(&ClassMarker(Self { class, retry_after, only_this_event, is_not_sent, .. })) => {
+                Self { class, retry_after, only_this_event, is_not_sent, source: error }
             }
             None => Self::transient(error),
         }
@@ -133,9 +152,9 @@ impl HandlerError {
         self.retry_after
     }
 
-    /// Converts the error to its stored form: its message and its sources, without NUL, at most 2,000 characters.
+    /// Converts the error to its stored form: its masked message and sources, without NUL, at most 2,000 characters.
     pub(crate) fn into_failure(self) -> Failure {
-        let mut text = safe_message(&*self.source);
+        let mut text = masked_message(&*self.source);
         let mut cause = self.source.source();
         // The limit also ends a circular chain of sources. A character has at most four bytes.
         while let Some(error) = cause
@@ -143,7 +162,7 @@ impl HandlerError {
         {
             if !error.is::<ClassMarker>() {
                 text.push_str(": ");
-                text.push_str(&safe_message(error));
+                text.push_str(&masked_message(error));
             }
             cause = error.source();
         }
@@ -205,10 +224,10 @@ impl Error for ClassMarker {
     }
 }
 
-/// The error's message, without its sources. Values that `serde_json` quotes are left out.
+/// The error's message, without its sources. It is masked like the stored text.
 impl fmt::Display for HandlerError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&safe_message(&*self.source))
+        f.write_str(&masked_message(&*self.source))
     }
 }
 
@@ -269,6 +288,14 @@ pub trait ResultExt<T>: sealed::Sealed {
     ///
     /// The converted error.
     fn retry_after(self, delay: Duration) -> Result<T, HandlerError>;
+
+    /// Converts the error with [`HandlerError::not_sent`]. Use it only if **every** error of this result means that the
+    /// request has had no effect.
+    ///
+    /// # Errors
+    ///
+    /// The converted error.
+    fn not_sent(self) -> Result<T, HandlerError>;
 }
 
 /// Seals `ResultExt`, so that methods can be added without a breaking change.
@@ -277,26 +304,35 @@ mod sealed {
     impl<T, E> Sealed for Result<T, E> {}
 }
 
-impl<T, E: Into<ErrorSource>> ResultExt<T> for Result<T, E> {
+impl<T, E: Into<HandlerError>> ResultExt<T> for Result<T, E> {
     fn transient(self) -> Result<T, HandlerError> {
-        self.map_err(HandlerError::transient)
+        self.map_err(|error| with_class(error, ErrorClass::Transient))
     }
 
     fn terminal(self) -> Result<T, HandlerError> {
-        self.map_err(HandlerError::terminal)
+        self.map_err(|error| with_class(error, ErrorClass::Terminal))
     }
 
     fn unavailable(self) -> Result<T, HandlerError> {
-        self.map_err(HandlerError::unavailable)
+        self.map_err(|error| with_class(error, ErrorClass::Unavailable))
     }
 
     fn uncertain(self) -> Result<T, HandlerError> {
-        self.map_err(HandlerError::uncertain)
+        self.map_err(|error| with_class(error, ErrorClass::Uncertain))
     }
 
     fn retry_after(self, delay: Duration) -> Result<T, HandlerError> {
-        self.map_err(|error| HandlerError::transient(error).retry_after(delay))
+        self.transient().map_err(|error| error.retry_after(delay))
     }
+
+    fn not_sent(self) -> Result<T, HandlerError> {
+        self.map_err(HandlerError::not_sent)
+    }
+}
+
+/// Converts an error, and replaces the class and the delay that it may have.
+fn with_class(error: impl Into<HandlerError>, class: ErrorClass) -> HandlerError {
+    HandlerError { class, retry_after: None, only_this_event: false, ..error.into() }
 }
 
 #[cfg(test)]

@@ -1,14 +1,14 @@
 //! Arguments of handlers.
 
 use super::{
-    AtMostOnce, Canceller, Deadline, Dispatch, Finish, HandledRow, HandlerError, MessageContext, Verdicts,
-    finish::StepSlot,
+    AtMostOnce, Canceller, Deadline, Dispatch, Finish, HandledRow, HandlerError, HandlerFuture,
+    MessageContext, OnceArgument, OncePart, Step, Verdicts, finish::FinishSlot,
 };
 use std::{
     any::{Any, TypeId, type_name},
     collections::{HashMap, HashSet},
     fmt,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering::SeqCst},
 };
 
 /// One invocation of a handler, from which its arguments are extracted.
@@ -20,9 +20,9 @@ pub struct Call {
     batch: Option<Arc<[MessageContext]>>,
     states: Arc<States>,
     canceller: Canceller,
-    slot: StepSlot,
+    slot: FinishSlot,
     verdicts: Verdicts,
-    once: Option<AtMostOnce>,
+    once: Option<OnceArgument>,
     dispatch: Option<Dispatch>,
 }
 
@@ -40,14 +40,14 @@ impl Call {
             batch,
             states,
             canceller,
-            slot: StepSlot::default(),
+            slot: FinishSlot::default(),
             verdicts: Verdicts::default(),
             once: None,
             dispatch: None,
         }
     }
 
-    pub(crate) fn with_once(self, once: AtMostOnce) -> Self {
+    pub(crate) fn with_once(self, once: OnceArgument) -> Self {
         Self { once: Some(once), ..self }
     }
 
@@ -55,8 +55,12 @@ impl Call {
         Self { dispatch, ..self }
     }
 
-    pub(crate) fn once(&self) -> Option<&AtMostOnce> {
+    pub(super) fn once(&self) -> Option<&OnceArgument> {
         self.once.as_ref()
+    }
+
+    pub(super) fn at_most_once(&self) -> Option<&AtMostOnce> {
+        if let Some(OnceArgument::Body(once)) = &self.once { Some(once) } else { None }
     }
 
     pub(crate) fn canceller(&self) -> Canceller {
@@ -72,12 +76,17 @@ impl Call {
         self.batch.as_deref().unwrap_or(std::slice::from_ref(&self.context))
     }
 
-    /// Returns a copy of the call without a registered [`Finish`] step.
-    pub(super) fn without_step(&self) -> Self {
-        Self { slot: StepSlot::default(), ..self.clone() }
+    /// Returns a copy for another call of the handler, in which no argument has registered a [`Finish`] or taken the
+    /// [`Step`].
+    pub(super) fn renewed(&self) -> Self {
+        Self {
+            slot: FinishSlot::default(),
+            once: self.once.as_ref().map(OnceArgument::renewed),
+            ..self.clone()
+        }
     }
 
-    pub(super) fn slot(&self) -> &StepSlot {
+    pub(super) fn slot(&self) -> &FinishSlot {
         &self.slot
     }
 
@@ -151,7 +160,7 @@ impl Call {
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not something that an outbox handler can take",
     label = "unsupported handler argument",
-    note = "after the event a handler may take `MessageContext`, `State<T>` (not that of axum; `T: Clone`), `Tx` of outbox-seaorm, or your own type that implements `FromMessage`"
+    note = "after the event a handler may take `MessageContext`, `State<T>` (not that of axum; `T: Clone`), `Step`, `Tx` of outbox-seaorm, or your own type that implements `FromMessage`"
 )]
 pub trait FromMessage: Sized + Send {
     /// Builds the argument.
@@ -222,12 +231,21 @@ pub struct Requirement {
     type_id: TypeId,
     pub(crate) type_name: &'static str,
     pub(crate) is_for_transaction: bool,
+    pub(crate) transaction_check: Option<TransactionCheck>,
 }
+
+/// A function that finds out whether a handler's transaction can begin, and leaves none open.
+pub type TransactionCheck = fn(&Call) -> Result<HandlerFuture, HandlerError>;
 
 impl Requirement {
     /// Requires the router to have a state of type `T`.
     pub fn state<T: 'static>() -> Self {
-        Self { type_id: TypeId::of::<T>(), type_name: type_name::<T>(), is_for_transaction: false }
+        Self {
+            type_id: TypeId::of::<T>(),
+            type_name: type_name::<T>(),
+            is_for_transaction: false,
+            transaction_check: None,
+        }
     }
 
     /// Declares that the handler argument is a transaction, which commits the handler's changes together with the
@@ -238,9 +256,19 @@ impl Requirement {
         Self { is_for_transaction: true, ..self }
     }
 
-    /// Whether the required type is [`AtMostOnce`], which the relay provides instead of the router.
-    pub(crate) fn is_once(&self) -> bool {
-        self.type_id == TypeId::of::<AtMostOnce>()
+    /// Sets the check that runs before a handler with [`AtMostOnce`] is called, so that its failure is an ordinary one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn checked_by(self, check: TransactionCheck) -> Self {
+        Self { transaction_check: Some(check), ..self }
+    }
+
+    /// Returns the part of the handler that mustn't repeat, if the required type is [`AtMostOnce`] or [`Step`]. The relay
+    /// provides those instead of the router.
+    pub(crate) fn once_part(&self) -> Option<OncePart> {
+        [(TypeId::of::<AtMostOnce>(), OncePart::Body), (TypeId::of::<Step>(), OncePart::Step)]
+            .into_iter()
+            .find_map(|(type_id, part)| (type_id == self.type_id).then_some(part))
     }
 }
 
@@ -278,7 +306,7 @@ impl States {
     }
 
     pub(crate) fn meets(&self, requirement: &Requirement) -> bool {
-        requirement.is_once() || self.values.contains_key(&requirement.type_id)
+        requirement.once_part().is_some() || self.values.contains_key(&requirement.type_id)
     }
 
     /// Counts how many handlers require each state.
@@ -306,7 +334,27 @@ impl fmt::Debug for States {
 impl FromMessage for AtMostOnce {
     fn from_message(call: &Call) -> Result<Self, HandlerError> {
         let missing = "an argument that contains `AtMostOnce` must return `AtMostOnce::requires()` from its own `requires`";
-        call.once().cloned().ok_or_else(|| HandlerError::terminal(missing))
+        call.at_most_once().cloned().ok_or_else(|| HandlerError::terminal(missing))
+    }
+
+    fn requires() -> Vec<Requirement> {
+        vec![Requirement::state::<Self>()]
+    }
+}
+
+impl FromMessage for Step {
+    fn from_message(call: &Call) -> Result<Self, HandlerError> {
+        let Some(OnceArgument::Step { runner, is_taken }) = call.once() else {
+            let missing =
+                "an argument that contains `Step` must return `Step::requires()` from its own `requires`";
+            return Err(HandlerError::terminal(missing));
+        };
+        if is_taken.swap(true, SeqCst) {
+            return Err(HandlerError::terminal(
+                "a handler has one `Step`; give each call a handler of its own",
+            ));
+        }
+        Ok(Self::new(runner.clone(), call.slot.downgrade()))
     }
 
     fn requires() -> Vec<Requirement> {

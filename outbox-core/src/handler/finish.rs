@@ -1,4 +1,4 @@
-//! Steps that run after a handler has succeeded, such as committing the transaction that it used.
+//! Work that follows the success of a handler, such as committing the transaction that it used.
 
 use super::{HandlerError, HandlerFuture};
 use crate::row::{LeaseToken, RowId};
@@ -9,7 +9,7 @@ use std::{
     future::Future,
     pin::Pin,
     sync::{
-        Arc,
+        Arc, Weak,
         atomic::{AtomicBool, Ordering::SeqCst},
     },
 };
@@ -27,6 +27,12 @@ pub trait Finish: Any + Send + Sync {
     /// needs to wait.
     fn undo(self: Arc<Self>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         Box::pin(async move { drop(self) })
+    }
+
+    /// Whether it currently keeps the relay from writing to the store, as an open transaction on SQLite does.
+    #[doc(hidden)]
+    fn blocks_store(&self) -> bool {
+        false
     }
 }
 
@@ -74,9 +80,9 @@ impl Eq for Dispatch {}
 
 /// Holds the registered [`Finish`] step of one call.
 #[derive(Clone, Default)]
-pub(super) struct StepSlot(Arc<Mutex<Option<Arc<dyn Finish>>>>);
+pub(super) struct FinishSlot(Arc<Mutex<Option<Arc<dyn Finish>>>>);
 
-impl StepSlot {
+impl FinishSlot {
     pub(super) fn get_or_make<F: Finish>(&self, make: impl FnOnce() -> F) -> Result<Arc<F>, HandlerError> {
         // If `make` panics, the slot is unchanged.
         let mut slot = self.0.lock();
@@ -92,10 +98,24 @@ impl StepSlot {
     pub(super) fn take(&self) -> Option<Arc<dyn Finish>> {
         self.0.lock().take()
     }
+
+    pub(super) fn downgrade(&self) -> WeakFinishSlot {
+        WeakFinishSlot(Arc::downgrade(&self.0))
+    }
 }
 
-impl fmt::Debug for StepSlot {
+/// A reference to a [`FinishSlot`] that doesn't delay the rollback of a cancelled call.
+#[derive(Debug)]
+pub(super) struct WeakFinishSlot(Weak<Mutex<Option<Arc<dyn Finish>>>>);
+
+impl WeakFinishSlot {
+    pub(super) fn blocks_store(&self) -> bool {
+        self.0.upgrade().is_some_and(|slot| slot.lock().as_ref().is_some_and(|finish| finish.blocks_store()))
+    }
+}
+
+impl fmt::Debug for FinishSlot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("StepSlot")
+        f.write_str("FinishSlot")
     }
 }

@@ -1,7 +1,8 @@
 //! Runs a handler with a timeout, catches its panics, and completes its last step.
 
-use super::{AtMostOnce, Call, Cancellable, HandlerError, HandlerFuture, MessageContext};
+use super::{AtMostOnce, Call, Cancellable, HandlerError, HandlerFuture, MessageContext, OnceArgument};
 use crate::{
+    mask::Opened,
     panics,
     raise::cause::{Cause, scope_sync},
     row::{ErrorClass, Failure},
@@ -35,12 +36,13 @@ pub(crate) async fn run_handler(run: &ErasedHandler, call: Call) -> CallResult {
     // The tenant of a batch's first message mustn't be passed on to the events that are raised for the others.
     let cause = if batch.is_some() { Arc::default() } else { call.context().cause().clone() };
     let lease_end = wait_for_lease_end(&mut lease_ends, batch.as_deref().unwrap_or_default());
-    let started = catch_panic(|| scope_sync(&cause, || run(&call).map_err(HandlerError::into_failure)))?;
+    let scope = CallScope { cause, opened: Opened::of_call() };
+    let started = scope.run(|| run(&call).map_err(HandlerError::into_failure))?;
     let verdicts = call.verdicts().clone();
     let canceller = call.canceller();
     drop(call);
 
-    let mut future = CatchUnwind { future: Cancellable::new(started?, canceller), cause };
+    let mut future = CatchUnwind { future: Cancellable::new(started?, canceller), scope };
     let ended = tokio::select! {
         biased;
         ended = &mut future => Ok(ended),
@@ -49,8 +51,8 @@ pub(crate) async fn run_handler(run: &ErasedHandler, call: Call) -> CallResult {
     };
 
     // Dropping the future can panic as well, so it is part of the attempt.
-    let CatchUnwind { future, cause } = future;
-    let dropped = catch_panic(|| scope_sync(&cause, || drop(future)));
+    let CatchUnwind { future, scope } = future;
+    let dropped = scope.run(|| drop(future));
     match ended.and_then(|ended| ended.and_then(|outcome| dropped.and(outcome))) {
         Ok(()) => Ok(()),
         Err(failure) => Err(verdicts.correct(failure).await),
@@ -88,9 +90,22 @@ pub(crate) fn catch_panic<T>(run: impl FnOnce() -> T) -> Result<T, Failure> {
     })
 }
 
+/// The task-local values of a call.
+struct CallScope {
+    cause: Arc<Cause>,
+    opened: Opened,
+}
+
+impl CallScope {
+    /// Runs a part of the call, and turns a panic into a failure.
+    fn run<T>(&self, part: impl FnOnce() -> T) -> Result<T, Failure> {
+        self.opened.scope(|| catch_panic(|| scope_sync(&self.cause, part)))
+    }
+}
+
 struct CatchUnwind {
     future: Cancellable<Result<(), HandlerError>>,
-    cause: Arc<Cause>,
+    scope: CallScope,
 }
 
 impl Future for CatchUnwind {
@@ -98,52 +113,54 @@ impl Future for CatchUnwind {
     type Output = Result<CallResult, Failure>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let Self { future, cause } = &mut *self;
+        let Self { future, scope } = &mut *self;
         let poll = || Pin::new(future).poll(cx).map(|result| result.map_err(HandlerError::into_failure));
-        match catch_panic(|| scope_sync(cause, poll)) {
+        match scope.run(poll) {
             Ok(poll) => poll.map(Ok),
             Err(panic) => Poll::Ready(Err(panic)),
         }
     }
 }
 
-/// Calls a handler and then completes or undoes its registered `Finish` step.
+/// Calls a handler and then completes or undoes its registered `Finish`.
 ///
-/// Each call starts without a step, because a layer can call the handler several times for one message.
+/// Each call starts without one, because a layer can call the handler several times for one message.
 pub(crate) fn call_and_finish(run: &Arc<ErasedHandler>, call: &Call) -> Result<HandlerFuture, HandlerError> {
     let run = run.clone();
-    let call = call.without_step();
-    call.once().map_or(Ok(()), AtMostOnce::begin)?;
-    let mut handler = run(&call).inspect_err(|error| end(&call, Some(error)))?;
+    let mut call = call.renewed();
+    call.at_most_once().map_or(Ok(()), AtMostOnce::begin)?;
+    let mut handler =
+        run(&call).inspect_err(|_| call.at_most_once().into_iter().for_each(AtMostOnce::cancel))?;
     Ok(Box::pin(async move {
         loop {
             let outcome = complete(handler, &call).await;
-            if !call.verdicts().take_repeat() || call.once().is_some() {
+            if !call.verdicts().take_repeat() || call.at_most_once().is_some() {
                 return outcome;
             }
+            call = call.renewed();
             handler = run(&call)?;
         }
     }))
 }
 
 async fn complete(handler: HandlerFuture, call: &Call) -> Result<(), HandlerError> {
-    let outcome = match call.verdicts().check().await {
+    let mut outcome = match call.verdicts().check().await {
         Ok(()) => handler.await,
         uncertain => uncertain,
     };
-    end(call, outcome.as_ref().err());
-    let Some(step) = call.slot().take() else { return outcome };
+    match call.once() {
+        Some(OnceArgument::Body(once)) => once.end(outcome.as_ref().copied()),
+        Some(OnceArgument::Step { runner, .. }) if outcome.is_ok() => outcome = runner.check().await,
+        _ => {}
+    }
+    let Some(finish) = call.slot().take() else { return outcome };
     let outcome = match outcome {
-        Ok(()) => step.finish(call.handled()).await,
+        Ok(()) => finish.finish(call.handled()).await,
         Err(error) => {
-            step.undo().await;
+            finish.undo().await;
             Err(error)
         }
     };
     // Layers must receive an uncertain result too, or they could call the handler again.
     call.verdicts().check().await.and(outcome)
-}
-
-fn end(call: &Call, error: Option<&HandlerError>) {
-    call.once().into_iter().for_each(|once| once.end(error));
 }

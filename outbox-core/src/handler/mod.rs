@@ -10,6 +10,7 @@ mod finish;
 mod guard;
 mod once;
 mod set;
+mod step;
 mod verdict;
 
 pub(crate) use batch::FromBatch;
@@ -19,18 +20,18 @@ pub use cancel::Canceller;
 pub use context::MessageContext;
 pub use deadline::{Deadline, DeadlinePause};
 pub use error::{HandlerError, ResultExt};
-pub use extract::{Call, FromMessage, Requirement, State, States};
+pub use extract::{Call, FromMessage, Requirement, State, States, TransactionCheck};
 pub use finish::{Dispatch, Finish, HandledRow};
 pub use once::AtMostOnce;
 pub use set::{EventSet, SetVariant};
+pub use step::{Step, StepCall};
 pub use verdict::{Verdict, Verdicts};
 
 pub(crate) use cancel::Cancellable;
 pub(crate) use context::ActiveLease;
-#[cfg(feature = "tower")]
-pub(crate) use error::MAX_SOURCES;
 pub(crate) use guard::{ErasedHandler, call_and_finish, catch_panic, run_handler};
-pub(crate) use once::Happened;
+pub(crate) use once::{Happened, OnceArgument, OncePart};
+pub(crate) use step::{StepFunctions, StepRunner};
 
 use crate::event::OutboxEvent;
 use std::{future::Future, pin::Pin};
@@ -45,7 +46,7 @@ pub type HandlerFuture = Pin<Box<dyn Future<Output = Result<(), HandlerError>> +
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a handler of an outbox event",
     label = "not a handler",
-    note = "a handler is `async fn(Event, ...) -> Result<(), E>`: the first argument is the event by value (it derives OutboxEvent), the others are `MessageContext`, `State<T>` (not that of axum), `Tx` of outbox-seaorm or your own `FromMessage` type, `E` is any error, and the future is Send",
+    note = "a handler is `async fn(Event, ...) -> Result<(), E>`: the first argument is the event by value (it derives OutboxEvent), the others are `MessageContext`, `State<T>` (not that of axum), `Step`, `Tx` of outbox-seaorm or your own `FromMessage` type, `E` is any error, and the future is Send",
     note = "`.on` passes all arguments by value, also to a function with `#[handler]`: write `MessageContext` and `Tx`, not `&MessageContext` and `&Tx`; if something else does not fit, put `#[handler(id = \"...\")]` on the function to learn what",
     note = "for an enum whose variants hold events, write `#[derive(EventSet)]` and use `.on_set`"
 )]
@@ -71,7 +72,7 @@ pub trait Handler<Args>: Send + Sync + 'static {
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a handler whose first argument is `{First}`",
     label = "not a handler",
-    note = "a handler is `async fn(First, ...) -> Result<(), E>`: the other arguments are `MessageContext`, `State<T>` (not that of axum), `Tx` of outbox-seaorm or your own `FromMessage` type, all by value; `E` is any error, and the future is Send"
+    note = "a handler is `async fn(First, ...) -> Result<(), E>`: the other arguments are `MessageContext`, `State<T>` (not that of axum), `Step`, `Tx` of outbox-seaorm or your own `FromMessage` type, all by value; `E` is any error, and the future is Send"
 )]
 pub trait HandlerFn<First, Args>: Send + Sync + 'static {
     /// Builds the other arguments and starts the call.

@@ -1,17 +1,49 @@
-//! The argument of handlers whose effects mustn't repeat.
+//! The argument of handlers whose whole body mustn't repeat, and what it shares with [`Step`](super::Step).
 
-use super::HandlerError;
+use super::{HandlerError, step::StepRunner};
 use crate::row::{ErrorClass, Failure};
 use parking_lot::Mutex;
-use std::sync::Arc;
+use std::sync::{Arc, atomic::AtomicBool};
 
-/// Declares that the effect of a handler mustn't repeat, such as a payment at a provider without idempotency keys.
+/// The part of a handler that mustn't repeat.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OncePart {
+    /// All of it, because it takes [`AtMostOnce`].
+    Body,
+    /// The call of its `Step`.
+    Step,
+}
+
+/// What the relay gives to a call of a handler with a [`OncePart`].
+#[derive(Clone, Debug)]
+pub(crate) enum OnceArgument {
+    Body(AtMostOnce),
+    Step {
+        runner: Arc<dyn StepRunner>,
+        /// Whether an argument has the step. A second one would get the result of the first.
+        is_taken: Arc<AtomicBool>,
+    },
+}
+
+impl OnceArgument {
+    pub(crate) fn step(runner: Arc<dyn StepRunner>) -> Self {
+        Self::Step { runner, is_taken: Arc::default() }
+    }
+
+    /// Returns the argument for another call of the handler in the same attempt.
+    pub(super) fn renewed(&self) -> Self {
+        match self {
+            Self::Body(_) => self.clone(),
+            Self::Step { runner, .. } => Self::step(runner.clone()),
+        }
+    }
+}
+
+/// Declares that the whole body of a handler mustn't repeat, such as one that only sends a text message. If the handler
+/// has more to do after its request, or the provider can be asked, use [`Step`](crate::Step) instead.
 ///
-/// The relay records each call before it begins. After a crash, a timeout or a panic, the event becomes a dead letter of
-/// class `uncertain`, unless the router can [ask the provider](crate::RouterBuilder::ask_provider).
-///
-/// **An error that the handler returns means that nothing has happened,** and is retried as usual. If a request may have
-/// arrived, return [`HandlerError::uncertain`].
+/// The relay records each call before it begins. After an error, a crash, a timeout or a panic, the event becomes a dead
+/// letter of class `uncertain`. **Only an error with [`not_sent`](crate::ResultExt::not_sent) allows another call.**
 ///
 /// ```
 /// # use outbox_core as outbox_seaorm;
@@ -21,67 +53,66 @@ use std::sync::Arc;
 /// # #[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
 /// # #[outbox(name = "orders.order-placed", version = 1, ordering = none)]
 /// # struct OrderPlaced { order_id: i32 }
-/// # async fn pay(_: i32) -> std::io::Result<String> { Ok(String::new()) }
-/// use outbox_seaorm::{AtMostOnce, HandlerError, ResultExt};
+/// # async fn send_text(_: i32) -> std::io::Result<String> { Ok(String::new()) }
+/// use outbox_seaorm::{AtMostOnce, HandlerError};
 ///
-/// async fn charge(order: OrderPlaced, once: AtMostOnce) -> Result<(), HandlerError> {
-///     let payment = pay(order.order_id).await.uncertain()?;
-///     once.receipt(&payment);
+/// async fn notify(order: OrderPlaced, once: AtMostOnce) -> Result<(), HandlerError> {
+///     once.receipt(&send_text(order.order_id).await?);
 ///     Ok(())
 /// }
 /// ```
 ///
 /// `AtMostOnce::default()` is for a test that calls the function itself.
 #[derive(Clone, Debug, Default)]
-pub struct AtMostOnce(Arc<Mutex<ObservedEffect>>);
+pub struct AtMostOnce(Arc<Mutex<Happened>>);
 
-#[derive(Clone, Debug, Default)]
-pub(crate) struct ObservedEffect {
-    pub(crate) happened: Happened,
-    pub(crate) receipt: Option<String>,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// Whether the effect of a handler with [`AtMostOnce`] has happened in this attempt.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Happened {
     #[default]
     No,
     Perhaps,
-    Yes,
+    /// It has happened, with this receipt.
+    Yes(Option<String>),
 }
 
 impl AtMostOnce {
     /// Records the provider's response, such as the id of a payment. It is stored when the call ends, up to 2,000
-    /// characters, and operators see it with the event. An error after this makes the event `uncertain`.
+    /// characters, and operators see it with the event. An error after this makes the event `uncertain`, and a plain
+    /// replay doesn't repeat the call.
     pub fn receipt(&self, text: &str) {
-        let receipt = Some(Failure::new(ErrorClass::Uncertain, text).error);
-        *self.0.lock() = ObservedEffect { happened: Happened::Yes, receipt };
+        *self.0.lock() = Happened::Yes(Some(Failure::new(ErrorClass::Uncertain, text).error));
     }
 
     /// Records the start of a call. Fails if an earlier call may have had its effect, for example when a layer retries.
     pub(super) fn begin(&self) -> Result<(), HandlerError> {
-        let mut observed = self.0.lock();
-        if observed.happened != Happened::No {
+        let mut happened = self.0.lock();
+        if *happened != Happened::No {
             return Err(HandlerError::uncertain(
                 "a layer has tried to repeat a call that may have had its effect",
             ));
         }
-        observed.happened = Happened::Perhaps;
+        *happened = Happened::Perhaps;
         Ok(())
     }
 
     /// Records from the handler's result whether the effect has happened.
-    pub(super) fn end(&self, error: Option<&HandlerError>) {
-        let happened = &mut self.0.lock().happened;
-        match error.map(HandlerError::class) {
-            None => *happened = Happened::Yes,
-            Some(class) if class != ErrorClass::Uncertain && *happened == Happened::Perhaps => {
-                *happened = Happened::No;
-            }
-            Some(_) => {}
+    pub(super) fn end(&self, result: Result<(), &HandlerError>) {
+        let mut happened = self.0.lock();
+        match result {
+            _ if *happened != Happened::Perhaps => {}
+            Ok(()) => *happened = Happened::Yes(None),
+            Err(error) if error.allows_another_call() => *happened = Happened::No,
+            Err(_) => {}
         }
     }
 
-    pub(crate) fn observed(&self) -> ObservedEffect {
+    /// Records that the handler wasn't called after all, because its event or an argument couldn't be built.
+    pub(super) fn cancel(&self) {
+        *self.0.lock() = Happened::No;
+    }
+
+    pub(crate) fn happened(&self) -> Happened {
         self.0.lock().clone()
     }
 }

@@ -79,9 +79,9 @@ pub enum Observed<'a> {
     Received {
         /// The name of the subscription.
         subscription: &'a str,
-        /// The number of new rows.
+        /// The number of new rows for handlers.
         stored: u64,
-        /// The number of messages that weren't stored because they have no handler.
+        /// The number of messages that have no handler. They are stored as finished.
         skipped: u64,
         /// The time taken to read and store the messages.
         took: Duration,
@@ -115,7 +115,7 @@ pub enum Observed<'a> {
         subscription: &'a str,
         /// The number of messages that have the source and the id of an earlier one. Their payloads aren't compared.
         duplicates: u64,
-        /// The number of messages for which the closure of `read_with` returned `None`.
+        /// The number of messages for which the closure of `read_with` returned `None`, or that `ignore_events` lists.
         ignored: u64,
     },
 }
@@ -191,7 +191,7 @@ impl AttemptResult {
 
 /// Returns zero for a time in the future, which another machine's clock can have given.
 fn time_since(time: DateTime<Utc>) -> Duration {
-    (Utc::now() - time).to_std().unwrap_or_default()
+    (crate::clock::wall_time() - time).to_std().unwrap_or_default()
 }
 
 fn class_and_error(outcome: &AttemptOutcome) -> (ErrorClass, &str) {

@@ -2,6 +2,7 @@
 
 use crate::{
     handler::{Cancellable, Canceller},
+    mask::masked_message,
     operate::ListedRow,
     origin::log,
     store::{PurgeTarget, StoreError, StoreErrorKind},
@@ -125,7 +126,7 @@ impl Archive {
             _ => format!("it didn't store a single row within {CALL_TIMEOUT:?}").into(),
         };
         let text = "the archive has failed, so its rows were not purged";
-        Err(StoreError::new(StoreErrorKind::Other, text).with_source(error))
+        Err(StoreError::new(StoreErrorKind::Other, text).with_source(masked_message(&*error)))
     }
 }
 

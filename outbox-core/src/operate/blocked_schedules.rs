@@ -1,4 +1,4 @@
-//! Finds schedules with `without_overlap` whose last occurrence waits for a handler that no relay runs.
+//! Finds schedules that are stopped, because their last occurrence waits for a handler that no relay runs.
 
 use crate::{
     event::EventName,
@@ -28,7 +28,7 @@ pub struct BlockedSchedule {
 }
 
 /// Returns the schedules whose next occurrence should have been stored by now, with the time of their last one. While a relay
-/// declares a schedule, only `without_overlap` holds it back.
+/// declares a schedule, only `without_overlap` and missed occurrences hold it back.
 pub(crate) fn overdue_schedules(
     cursors: &ScheduleCursors,
     now: DateTime<Utc>,

@@ -6,14 +6,24 @@ use crate::{
     row::RowId,
     store::{
         Control, HeaderFilter, OutboxStore, RegisteredHandler, RegistryUpdate,
-        catch_up::{Job, Reached, Repeats, Step},
+        catch_up::{Job, KeyNote, Reached, Repeats, Step},
+        delivery::queue_key,
         suggestion,
     },
     tuning::RESTART_GRACE_PERIOD,
 };
 use chrono::{DateTime, Utc};
-use std::time::Duration;
+use std::{
+    collections::{BTreeSet, HashSet},
+    time::Duration,
+};
 use tokio::time::{Instant, sleep};
+use xxhash_rust::xxh3::xxh3_64;
+
+/// The maximum number of ordering keys in a list of a report.
+const MAX_LISTED_KEYS: usize = 1_000;
+/// How long deliveries get to finish before they count as waiting. A healthy independent handler nearly always has some.
+const WAITING_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long a catch-up (delivering past events to one handler) retries ordering keys that relays are handling.
 const BUSY_KEYS_TIMEOUT: Duration = Duration::from_mins(1);
@@ -40,16 +50,34 @@ pub struct CatchUp<'a> {
     /// The latest dispatch time of the selected events; `None` for no limit. With a limit, the last event that the
     /// handler receives for a key can be outdated.
     pub until: Option<DateTime<Utc>>,
+    /// Only the received events that were stored while no handler had them, and that no catch-up has given this one.
+    pub only_unhandled: bool,
+    /// Whether the handler may get events that it has had. **That repeats their effects,** even with `Tx`. Without this, a catch-up is
+    /// refused if it would repeat events, or if that isn't recorded.
+    pub repeat: bool,
     /// Whether to only count the selected events, without delivering them.
     pub dry_run: bool,
     /// Replaces the database's clock in tests.
     pub(super) now: Option<DateTime<Utc>>,
+    /// The number of events above which a dry run stops counting.
+    pub(super) max_events: u64,
 }
 
 impl<'a> CatchUp<'a> {
     /// Selects all events of `handler` that were dispatched at `since` or later.
     pub fn new(handler: &'a str, since: DateTime<Utc>) -> Self {
-        Self { handler, event: None, header: None, since, until: None, dry_run: false, now: None }
+        Self {
+            handler,
+            event: None,
+            header: None,
+            since,
+            until: None,
+            only_unhandled: false,
+            repeat: false,
+            dry_run: false,
+            now: None,
+            max_events: u64::MAX,
+        }
     }
 }
 
@@ -68,10 +96,49 @@ pub struct CatchUpReport {
     pub left_out: LeftOut,
     /// The queued events that the handler has probably handled before.
     pub repeats: Repeats,
+    /// The first thousand ordering keys of which the handler has had a newer event than a selected one, and doesn't get it again. A
+    /// handler that overwrites can end on an old event there.
+    pub newer_keys: Vec<String>,
+    /// The first thousand ordering keys that the handler would get out of order: they are selected only in part and have waiting
+    /// deliveries, or an unfinished event precedes a selected one. Only a dry run lists any, because such a catch-up is refused.
+    pub waiting_keys: Vec<String>,
+}
+
+/// Collects the notes of a catch-up's steps.
+#[derive(Default)]
+struct Keys {
+    /// The hashes of the keys with a chosen event.
+    chosen: HashSet<u64>,
+    /// The hashes of the keys with an unfinished event that the handler is owed.
+    owed: HashSet<u64>,
+    newer: BTreeSet<String>,
+    waiting: BTreeSet<String>,
+    /// The keys in which a chosen event would overtake an unfinished one.
+    overtaking: BTreeSet<String>,
+}
+
+impl Keys {
+    fn add(&mut self, key: String, note: KeyNote) {
+        let hash = xxh3_64(key.as_bytes());
+        match note {
+            KeyNote::Chosen | KeyNote::ChosenBehindWaiting => self.chosen.extend([hash]),
+            KeyNote::Owed => self.owed.extend([hash]),
+            KeyNote::Had | KeyNote::FinishedOutOfTurn => {}
+        }
+        let list = match note {
+            KeyNote::ChosenBehindWaiting => &mut self.waiting,
+            KeyNote::Had if self.chosen.contains(&hash) => &mut self.newer,
+            KeyNote::FinishedOutOfTurn if self.owed.contains(&hash) => &mut self.overtaking,
+            _ => return,
+        };
+        if list.len() < MAX_LISTED_KEYS {
+            list.insert(key);
+        }
+    }
 }
 
 impl CatchUpReport {
-    fn of(Step { job, repeats, .. }: Step) -> Self {
+    fn of(Step { job, repeats, .. }: Step, keys: Keys) -> Self {
         let rows = job.named.into_iter().map(|(id, why)| (RowId(id), why)).collect();
         let busy_keys = job.busy_keys.unwrap_or_default().into_keys().collect();
         Self {
@@ -79,6 +146,8 @@ impl CatchUpReport {
             oldest: job.oldest,
             busy_keys,
             repeats,
+            newer_keys: Vec::from_iter(keys.newer),
+            waiting_keys: Vec::new(),
             left_out: LeftOut { count: job.left_out, rows },
         }
     }
@@ -86,6 +155,22 @@ impl CatchUpReport {
     /// Whether the handler receives every requested event that is still retained.
     pub fn is_complete(&self) -> bool {
         self.busy_keys.is_empty() && self.left_out.count == 0
+    }
+
+    /// Checks whether the catch-up that this dry run has counted can start.
+    ///
+    /// # Errors
+    ///
+    /// [`OperateError::Repeats`], [`OperateError::WaitingDeliveries`].
+    pub fn check(&self, request: &CatchUp<'_>) -> Result<(), OperateError> {
+        let id = request.handler.to_owned();
+        if self.repeats.are_possible() && !request.repeat {
+            return Err(OperateError::Repeats { id, events: self.events, repeats: Box::new(self.repeats) });
+        }
+        if !self.waiting_keys.is_empty() {
+            return Err(OperateError::WaitingDeliveries { id, keys: self.waiting_keys.clone() });
+        }
+        Ok(())
     }
 }
 
@@ -96,15 +181,17 @@ pub(super) async fn catch_up<S: OutboxStore + ?Sized>(
     reason: Option<&str>,
 ) -> Result<CatchUpReport, OperateError> {
     OperateError::check_texts(by, reason)?;
-    let CatchUp { handler, event, header, since, until, dry_run, now } = *request;
+    let CatchUp { handler, event, header, since, until, only_unhandled, repeat, dry_run, now, .. } = *request;
     let control = store.control(now).await?;
     let mut job = Job::new(control.handler(handler)?, since, by);
     job.event = event.map(str::to_owned);
     job.until = until;
     job.reason = reason.map(str::to_owned);
     job.header = header.cloned();
+    job.only_unhandled = only_unhandled;
+    job.skips_repeats = !repeat;
     let mut step = Step::new(job, &control, now);
-    step.dry_run = dry_run;
+    step.max_events = request.max_events;
     if !step.is_owed() {
         return Err(not_owed(&control, &step.job));
     }
@@ -115,12 +202,42 @@ pub(super) async fn catch_up<S: OutboxStore + ?Sized>(
         // Finishing can take seconds, during which a deploy can change the handler's subscriptions.
         step.refresh(&store.control(now).await?);
     }
-    run(store, &mut step, BUSY_KEYS_TIMEOUT).await?;
+    let counted = count(store, step.clone(), &control).await?;
+    // A repeat of everything also takes the events that are dispatched meanwhile.
+    let repeats_all = repeat && !step.job.is_partial();
+    if dry_run || (counted.events == 0 && !repeats_all) {
+        return Ok(counted);
+    }
+    counted.check(request)?;
+    let keys = run(store, &mut step, BUSY_KEYS_TIMEOUT).await?;
     match step.reached {
         Reached::TakenOver => Err(OperateError::TakenOver { id }),
         _ if !step.is_owed() => Err(not_owed(&control, &step.job)),
-        _ => Ok(CatchUpReport::of(step)),
+        _ => Ok(CatchUpReport::of(step, keys)),
     }
+}
+
+/// Makes a dry run of a catch-up.
+async fn count<S: OutboxStore + ?Sized>(
+    store: &S,
+    mut step: Step,
+    control: &Control,
+) -> Result<CatchUpReport, OperateError> {
+    step.dry_run = true;
+    let mut keys = run(store, &mut step, Duration::ZERO).await?;
+    let mut waiting = std::mem::take(&mut keys.waiting);
+    let handler = &step.job.handler;
+    let can_finish = waiting.len() < MAX_LISTED_KEYS && control.runs(handler, |_| true);
+    let started = Instant::now();
+    while can_finish && !waiting.is_empty() && started.elapsed() < WAITING_TIMEOUT {
+        sleep(RETRY_DELAY).await;
+        let queued: BTreeSet<_> = waiting.iter().map(|key| queue_key(handler, key)).collect();
+        let open = store.open_queue_keys(&queued).await?;
+        waiting.retain(|key| open.contains(&queue_key(handler, key)));
+    }
+    waiting.append(&mut keys.overtaking);
+    let waiting_keys = waiting.into_iter().take(MAX_LISTED_KEYS).collect();
+    Ok(CatchUpReport { waiting_keys, ..CatchUpReport::of(step, keys) })
 }
 
 /// Resumes an interrupted catch-up (delivering past events to one handler), and logs the result if it completes.
@@ -131,10 +248,10 @@ pub(crate) async fn finish<S: OutboxStore + ?Sized>(
     now: Option<DateTime<Utc>>,
 ) -> Result<(), OperateError> {
     let mut step = Step::new(job, control, now);
-    run(store, &mut step, RESUMED_BUSY_KEYS_TIMEOUT).await?;
+    let keys = run(store, &mut step, RESUMED_BUSY_KEYS_TIMEOUT).await?;
     if step.reached == Reached::End {
         let handler = step.job.handler.clone();
-        let CatchUpReport { events, left_out, .. } = CatchUpReport::of(step);
+        let CatchUpReport { events, left_out, .. } = CatchUpReport::of(step, keys);
         if left_out.count == 0 {
             tracing::info!(handler, events, "an interrupted catch-up has ended");
         } else {
@@ -150,18 +267,29 @@ async fn run<S: OutboxStore + ?Sized>(
     store: &S,
     step: &mut Step,
     retry_timeout: Duration,
-) -> Result<(), OperateError> {
-    let mut opened = None::<Instant>;
+) -> Result<Keys, OperateError> {
+    if !step.dry_run && !step.is_stored {
+        step.only_stores = true;
+        store.catch_up_step(step).await?;
+    }
+    let mut keys = Keys::default();
+    let mut registered = None::<(Instant, BTreeSet<String>)>;
     let mut first_round_ended = None;
     loop {
-        if !step.dry_run && step.is_owed() && opened.is_none_or(|at| at.elapsed() >= RESTART_GRACE_PERIOD / 2)
-        {
-            open_queue(store, step).await?;
-            opened = Some(Instant::now());
+        let events = step.selected_events();
+        let is_outdated = |(at, known): &(Instant, BTreeSet<String>)| {
+            at.elapsed() >= RESTART_GRACE_PERIOD / 2 || *known != events
+        };
+        if !step.dry_run && step.is_owed() && registered.as_ref().is_none_or(is_outdated) {
+            register(store, step).await?;
+            registered = Some((Instant::now(), events));
         }
         store.catch_up_step(step).await?;
+        for (key, note) in step.notes.drain(..) {
+            keys.add(key, note);
+        }
         match step.reached {
-            Reached::Row => {}
+            Reached::Row if step.job.events <= step.max_events => {}
             Reached::EndOfRound
                 if first_round_ended.get_or_insert_with(Instant::now).elapsed() < retry_timeout =>
             {
@@ -169,7 +297,7 @@ async fn run<S: OutboxStore + ?Sized>(
                 // Meanwhile, a deploy can subscribe the handler to another event of these keys.
                 step.refresh(&store.control(step.now).await?);
             }
-            _ => return Ok(()),
+            _ => return Ok(keys),
         }
     }
 }
@@ -183,8 +311,18 @@ fn not_owed(control: &Control, job: &Job) -> OperateError {
     OperateError::NotOwed { id: job.handler.clone(), event: job.event.clone(), nearest }
 }
 
-async fn open_queue<S: OutboxStore + ?Sized>(store: &S, step: &Step) -> Result<(), OperateError> {
-    let change = |control: &mut Control| control.keep_queue_open(&step.job.handler);
+/// Opens the handler's queue, and records what the stored job selects. That changes the version of the registry, so each relay reads
+/// the job before it starts further rows.
+async fn register<S: OutboxStore + ?Sized>(store: &S, step: &mut Step) -> Result<(), OperateError> {
+    let change = |control: &mut Control| {
+        control.keep_queue_open(&step.job.handler);
+        // Events without a handler record in their own rows who has got them.
+        if !step.job.only_unhandled {
+            control.record_catch_up(&step.job, step.selected_events());
+        }
+    };
     store.update_registry(&RegistryUpdate { change: &change, now: step.now }).await?;
+    // Another catch-up of the handler can have begun at the same time.
+    step.refresh(&store.control(step.now).await?);
     Ok(())
 }

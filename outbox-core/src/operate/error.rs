@@ -1,10 +1,12 @@
 //! The errors of operator actions, and the validation of their text arguments.
 
-use super::LeftOut;
+use super::{EraseReport, LeftOut};
 use crate::{
     event::EventName,
+    printed::key_list,
+    printed::shell,
     row::{MAX_REASON, RowId, Status},
-    store::{Pause, StoreError},
+    store::{Pause, StoreError, catch_up::Repeats},
 };
 
 /// An operator action that was refused or failed.
@@ -120,6 +122,46 @@ pub enum OperateError {
         /// The handler.
         id: String,
     },
+    /// A catch-up would give its handler events that it has had, or may have had.
+    #[error(
+        "the catch-up can repeat effects of {id}, also with `Tx`, so it wasn't started. Selected events: {events}. {} To repeat \
+         them, add `--repeat`, or set `CatchUp::repeat`",
+        repeats.describe("--until")
+    )]
+    Repeats {
+        /// The handler.
+        id: String,
+        /// The number of selected events.
+        events: u64,
+        /// The repeats among them.
+        repeats: Box<Repeats>,
+    },
+    /// A catch-up would reorder some ordering keys. It selects only a part of them, and their waiting deliveries would come first. Or
+    /// it selects an event that was received without a handler, and an earlier one is unfinished.
+    #[error(
+        "{id} has waiting deliveries or unfinished earlier events that the catch-up would reorder, so nothing was started. Their \
+         ordering keys: {}. Try again when they are finished or skipped. Deliveries don't prevent a catch-up that selects all events \
+         up to now",
+        key_list(keys)
+    )]
+    WaitingDeliveries {
+        /// The handler.
+        id: String,
+        /// The first thousand of these keys.
+        keys: Vec<String>,
+    },
+    /// A program can't be forgotten, because no other program has some of its handlers.
+    #[error(
+        "only {program} has {}; start the programs that replace it first. If these handlers are gone for good, add `--retire`, \
+         and they lose their events",
+        handlers.join(", ")
+    )]
+    OwnHandlers {
+        /// The program.
+        program: String,
+        /// The ids of the handlers.
+        handlers: Vec<String>,
+    },
     /// No relay has announced a backfill with this name.
     #[error("no relay has announced a backfill {name:?}; {}",
         suggestion_or(nearest.as_deref(), "add it with `StartOptions::backfill` on a SQL store, and deploy that build"))]
@@ -129,12 +171,40 @@ pub enum OperateError {
         /// The most similar announced name, as a suggestion.
         nearest: Option<String>,
     },
+    /// The live relays have different builds of the backfill, so a run could get the wrong one.
+    #[error(
+        "the running relays differ in the revision, the table or the receivers of the backfill {name:?}; start it when the deploy has ended"
+    )]
+    BackfillDiffers {
+        /// The name of the backfill.
+        name: String,
+    },
     /// The backfill has no run that could be cancelled.
     #[error("the backfill {name:?} isn't running; `outbox backfill list` shows the runs")]
     BackfillNotRunning {
         /// The name of the backfill.
         name: String,
     },
+    /// The conditions of an erasure are invalid.
+    #[error("nothing was erased: {problem}")]
+    Selection {
+        /// What is wrong with the conditions.
+        problem: &'static str,
+    },
+    /// The events that match an erasure belong to several tenants or sources, so they are about several people.
+    #[error(
+        "the erasure is refused, because the matching events belong to several tenants or sources: {values:?}; select one with `--header {}=VALUE`",
+        shell(header)
+    )]
+    Ambiguous {
+        /// The header that names the tenant or the source.
+        header: String,
+        /// The first ten of its values.
+        values: Vec<String>,
+    },
+    /// An erasure has deleted what it could, and matching events stay. The report lists them.
+    #[error("the erasure is incomplete. {}", .0.remedies())]
+    Incomplete(Box<EraseReport>),
 }
 
 fn suggestion_or(nearest: Option<&str>, otherwise: &str) -> String {

@@ -184,27 +184,16 @@ impl Control {
     /// Returns what an operator should do about a program without a relay. `command` completes the arguments of a command.
     pub(crate) fn advice_on_stopped(&self, program: &str, command: impl Fn(&str) -> String) -> String {
         let forget = code(&command(&format!("forget {}", shell(program))));
-        let (retired, program) = (prose(self.retired_with(program).join(", ")), prose(program));
+        let (retired, program) = (prose(self.handlers_only_in(program).join(", ")), prose(program));
         if retired.is_empty() {
             return format!(
                 "other programs have taken over all handlers of {program}, so run {forget} unless it comes back"
             );
         }
         format!(
-            "start {program}. If other programs replace it, first start those with {retired}, and then run {forget}. Before that, \
-             the command retires these handlers, and they lose their events"
+            "start {program}. If other programs replace it, first start those with {retired}, and then run {forget}. If these \
+             handlers are gone for good, add `--retire`, and they lose their events"
         )
-    }
-
-    /// Returns the ids of the handlers whose subscriptions would end if `program` were unregistered with
-    /// [`forget`](Self::forget).
-    pub fn retired_with(&self, program: &str) -> Vec<&str> {
-        let mut after = self.clone();
-        after.forget(program);
-        let both = self.registry.handlers.iter().zip(after.registry.handlers.values());
-        both.filter(|((_, before), after)| before.retired_by != after.retired_by)
-            .map(|((id, _), _)| &**id)
-            .collect()
     }
 }
 

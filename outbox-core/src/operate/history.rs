@@ -7,7 +7,7 @@ use super::{ListFilter, ListRequest, ListedAttempt, ListedRow, OperateError, Out
 use crate::{
     event::EventName,
     row::{ErrorClass, HandlerState, RowId, Status},
-    store::{Control, EffectState},
+    store::{Control, EffectState, Pause},
 };
 use chrono::{DateTime, Utc};
 use std::collections::BTreeSet;
@@ -38,11 +38,13 @@ pub enum HandlerOutcome {
     Waiting,
     /// A relay has claimed the event.
     Claimed,
-    /// The handler has failed, or is unavailable or paused, and gets the event again.
+    /// The handler has failed or is unavailable, and gets the event again.
     Retrying,
+    /// The handler gets the event when an operator ends a pause.
+    Paused,
     /// The handler gets the event again only if an operator replays it.
     Dead,
-    /// An operator has skipped the event, or the application has cancelled it.
+    /// An operator has skipped the event, the application has cancelled it, or it was received without a handler.
     Skipped,
     /// The event's `give_up_after` was over.
     TooLate,
@@ -62,6 +64,7 @@ impl HandlerOutcome {
             Self::Waiting => "waiting",
             Self::Claimed => "claimed",
             Self::Retrying => "retrying",
+            Self::Paused => "paused",
             Self::Dead => "dead",
             Self::Skipped => "skipped",
             Self::TooLate => "too-late",
@@ -87,7 +90,7 @@ impl HandlerHistory {
         let version = u16::try_from(shown.row.event_version).unwrap_or_default();
         let message =
             Message { event: EventName::stored(shown.row.event_type.clone(), version), rows, control };
-        let handlers = shown.row.handler.clone().map_or_else(|| message.handlers(), |own| [own].into());
+        let handlers = shown.row.handler.clone().map_or_else(|| message.handlers(shown), |own| [own].into());
         Ok(handlers.into_iter().filter_map(|handler| message.history(handler)).collect())
     }
 
@@ -136,10 +139,14 @@ struct Message {
 }
 
 impl Message {
-    fn handlers(&self) -> BTreeSet<String> {
+    fn handlers(&self, shown: &RowDetails) -> BTreeSet<String> {
         let names = [&*self.event.name];
         let mut handlers: BTreeSet<_> =
             self.control.owed(&names, self.event.version).into_iter().map(str::to_owned).collect();
+        if let Some(receivers) = &shown.receivers {
+            let receivers = self.control.stored_receivers(receivers);
+            handlers.retain(|id| receivers.contains(id));
+        }
         for RowDetails { row, attempts, effects, .. } in &self.rows {
             handlers.extend(row.handler.clone());
             handlers.extend(row.progress().into_keys());
@@ -159,9 +166,25 @@ impl Message {
             failures.extend(own.cloned());
         }
         let row = rows().rfind(|row| is_own(row)).or_else(|| rows().rfind(|row| row.handler.is_none()))?;
-        let (outcome, remark, at) =
-            if is_own(row) { of_row(row) } else { self.of_shared_row(row, &handler, &failures) };
+        let verdict = if is_own(row) { of_row(row) } else { self.of_shared_row(row, &handler, &failures) };
+        let (outcome, remark, at) = match (verdict.0, self.paused_since(row, &handler)) {
+            (HandlerOutcome::Waiting | HandlerOutcome::Retrying, Some(at)) => {
+                (HandlerOutcome::Paused, "since", Some(at))
+            }
+            _ => verdict,
+        };
         Some(HandlerHistory { row: row.id, handler, outcome, failures, remark, at })
+    }
+
+    /// Returns the start of the oldest pause that keeps a row from a handler. A paused header shows only in the row's error class.
+    fn paused_since(&self, row: &ListedRow, handler: &str) -> Option<DateTime<Utc>> {
+        let applies = |pause: &Pause| match pause {
+            Pause::All => true,
+            Pause::Event(name) => *name == row.event_type,
+            Pause::Handler(id) => self.control.registry.stored_id(id) == handler,
+            Pause::Header(_) => row.error_class.as_deref() == Some(ErrorClass::Paused.as_str()),
+        };
+        self.control.pauses.iter().filter(|entry| applies(&entry.pause)).map(|entry| entry.since).min()
     }
 
     /// Judges a handler without a stored delivery by the newest row of the event.
@@ -174,6 +197,9 @@ impl Message {
             Some(HandlerState::Done) => self.without_open_row(row, handler, true, failures),
             Some(HandlerState::Refused) if row.finished_at.is_none() => {
                 (HandlerOutcome::Dead, "it has rejected the event, which other handlers still try", None)
+            }
+            None if is_dispatched && row.resolved_at.is_some() => {
+                (HandlerOutcome::Skipped, "no handler had the event when it was received at", row.resolved_at)
             }
             None if is_reopened => self.without_open_row(row, handler, false, failures),
             _ if is_dispatched => self.without_open_row(row, handler, false, failures),

@@ -3,7 +3,8 @@
 use super::errors::{ErrorFilter, ErrorScope, LastFailure, RowErrors};
 use crate::{
     event::{EventName, MessageId},
-    row::{ErrorClass, Progress, RowId, Status, UnreadableRow},
+    raise::ReceiverIds,
+    row::{ErrorClass, HandlerState, Progress, RowId, Status, UnreadableRow},
     store::HeaderFilter,
 };
 use chrono::{DateTime, Utc};
@@ -71,6 +72,12 @@ pub struct ListFilter {
     pub waits_for: Option<WaitsFor>,
     /// Rows whose attempts have all failed for this long, or longer (database clock).
     pub failing_for: Option<Duration>,
+    /// Unless it is empty, only the rows of aggregates with one of these ids. A store may ignore spaces at their ends.
+    #[doc(hidden)]
+    pub aggregate_ids: Vec<String>,
+    /// Only rows that were dispatched or became dead at this time or later (database clock).
+    #[doc(hidden)]
+    pub finished_since: Option<DateTime<Utc>>,
     /// The conditions of the console and the command line on errors. Only [`search`](crate::spi::search()) is sure to apply them.
     #[doc(hidden)]
     pub errors: ErrorFilter,
@@ -129,6 +136,12 @@ impl ListFilter {
         }
     }
 
+    /// Whether an index of aggregate ids can find the rows.
+    #[doc(hidden)]
+    pub fn has_aggregate_id(&self) -> bool {
+        self.aggregate_id.is_some() || !self.aggregate_ids.is_empty()
+    }
+
     /// Whether the filter has any condition besides the state.
     pub fn has_conditions(&self) -> bool {
         *self != Self { state: self.state, ..Self::default() }
@@ -180,10 +193,12 @@ pub struct ListRequest<'a> {
     /// Maximum number of rows, capped at [`MAX_LIMIT`](Self::MAX_LIMIT).
     pub limit: u32,
     /// The most rows that an unindexed search scans for one page. The page can then be short, and [`ListPage::next`]
-    /// continues the search.
+    /// continues the search. Above 20,000, gaps between ids can count as rows. `None` searches until the page is full.
     pub max_read: Option<u32>,
     /// Also load payload and headers.
     pub contents: bool,
+    /// Also load the headers. Without `contents`, the payload in [`ListedRow::contents`] is empty.
+    pub headers: bool,
     /// Replaces the database's clock in tests.
     #[doc(hidden)]
     pub now: Option<DateTime<Utc>>,
@@ -202,6 +217,7 @@ impl<'a> ListRequest<'a> {
             limit: 100,
             max_read: None,
             contents: false,
+            headers: false,
             now: None,
         }
     }
@@ -407,8 +423,11 @@ pub struct RowDetails {
     pub attempts: Vec<ListedAttempt>,
     /// The original dead letter and its successive replays, oldest first, including this row. Purged rows are missing.
     pub replay_chain: Vec<RowId>,
-    /// The recorded calls that `AtMostOnce` handlers made for the row's message, with the receipts that they stored.
+    /// The recorded calls that handlers with `Step` or `AtMostOnce` made for the row's message.
     pub effects: Vec<super::Effect>,
+    /// The only handlers that get the event, if its backfill has named them.
+    #[doc(hidden)]
+    pub receivers: Option<ReceiverIds>,
 }
 
 impl RowDetails {
@@ -418,10 +437,24 @@ impl RowDetails {
     /// Creates the details of a row, with an empty `effects` list. For stores.
     #[doc(hidden)]
     pub fn new(row: ListedRow, attempts: Vec<ListedAttempt>, replay_chain: Vec<RowId>) -> Self {
-        Self { row, attempts, replay_chain, effects: Vec::new() }
+        Self { row, attempts, replay_chain, effects: Vec::new(), receivers: None }
     }
 
-    /// Sets the recorded `AtMostOnce` calls. For stores.
+    /// Sets the receivers of a backfill's event. Removes the other handlers from the row's progress, which lists them as done although
+    /// they never ran. For stores.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_receivers(mut self, receivers: Option<ReceiverIds>) -> Self {
+        let mut progress = self.row.progress();
+        if let Some(receivers) = receivers.as_ref().filter(|_| !progress.is_empty()) {
+            progress.retain(|id, state| receivers.contains(id) || *state != HandlerState::Done);
+            self.row.handler_progress =
+                (!progress.is_empty()).then(|| serde_json::json!(progress).to_string());
+        }
+        Self { receivers, ..self }
+    }
+
+    /// Sets the recorded calls. For stores.
     #[doc(hidden)]
     #[must_use]
     pub fn with_effects(self, effects: Vec<super::Effect>) -> Self {

@@ -11,6 +11,7 @@ mod catch_up;
 pub(crate) mod cause;
 pub(crate) mod dead_groups;
 mod erase;
+mod erase_report;
 mod error;
 pub(crate) mod errors;
 mod event_signals;
@@ -19,13 +20,16 @@ pub(crate) mod handlers;
 mod history;
 mod left_out;
 mod list;
+pub(crate) mod matches;
 mod outage;
 pub(crate) mod outages;
 pub(crate) mod parse;
 mod publish_again;
 pub(crate) mod purge;
+pub(crate) mod repair;
 mod replay_plan;
 pub(crate) mod search;
+mod shared_rows;
 mod signals;
 pub(crate) mod tools;
 mod undeclared;
@@ -33,8 +37,8 @@ mod undeclared;
 pub use crate::{
     row::{HandlerState, Lease, OperatorAction, Progress, UnreadableRow},
     store::{
-        BackfillRun, BackfillState, BackfillWait, Effect, EffectState, HandlerSets, HeaderFilter, LeftOutRow,
-        LiveRelay, Pause, PauseEntry, Purge, PurgeReport, PurgeTarget,
+        BackfillBacklog, BackfillRun, BackfillState, BackfillWait, Effect, EffectState, HandlerSets,
+        HeaderFilter, LeftOutRow, LiveRelay, Pause, PauseEntry, Purge, PurgeReport, PurgeTarget, Repeat,
         catch_up::{Omission, Repeats},
     },
 };
@@ -44,7 +48,8 @@ pub use blocked_schedules::BlockedSchedule;
 pub(crate) use blocked_schedules::{blocked_schedules, overdue_schedules};
 pub(crate) use catch_up::finish as finish_catch_up;
 pub use catch_up::{CatchUp, CatchUpReport};
-pub use erase::{Erase, EraseReport};
+pub use erase::Erase;
+pub use erase_report::{EraseReport, KeptReason, KeptRow, ReceivedMatches};
 pub use error::OperateError;
 pub use event_signals::EventSignals;
 pub use failures::HandlerFailures;
@@ -55,8 +60,10 @@ pub use list::{
     ListFilter, ListPage, ListRequest, ListedAttempt, ListedRow, RowContents, RowDetails, StateFilter,
     WaitsFor,
 };
+pub use matches::{MatchedRows, Matches};
 pub use outage::Outage;
 pub use publish_again::PublishAgain;
+pub use repair::{Repair, RepairReport};
 pub use replay_plan::{ReplayPlan, ReplayReport};
 pub use signals::{BlockedSignals, Signals, Throughput};
 pub(crate) use undeclared::{UndeclaredOccurrence, undeclared_occurrences};
@@ -71,39 +78,67 @@ use errors::LastFailure;
 ///
 /// `by` and `reason` are stored with the row. Lists, signals and actions include [deliveries](RowId::is_delivery).
 ///
-/// The `outbox` command and the console call these methods. In your own code, get the store from `StartOptions::store`:
-///
-/// ```
-/// # use outbox_core as outbox_seaorm;
-/// use outbox_seaorm::{
-///     OutboxOperator,
-///     operate::{ListFilter, ListRequest, OperateError, StateFilter},
-/// };
-///
-/// /// Replays the first page of dead letters, except those whose call may have had its effect.
-/// async fn replay_some(store: &impl OutboxOperator) -> Result<(), OperateError> {
-///     let mut filter = ListFilter::default();
-///     filter.state = StateFilter::Replayable;
-///     for row in store.list(&ListRequest::new(&filter)).await?.rows {
-///         if row.error_class.as_deref() != Some("uncertain") {
-///             store.replay(row.id, "ann", Some("the mail server is back")).await?;
-///         }
-///     }
-///     Ok(())
-/// }
-/// ```
+/// The `outbox` command and the console call these methods. In your own code, get the store from `StartOptions::store`.
+/// [`Matches`] has an example that replays all dead letters of a class.
 #[async_trait]
 pub trait OutboxOperator: OutboxStore {
     /// Delivers a dead letter again, to the handlers that haven't succeeded yet. Returns the new row. It has the same
     /// `message_id`, so receivers recognise a copy. The dead letter is resolved once the replay is dispatched.
     ///
-    /// Replaying a dead letter of class `uncertain` permits repeating the `AtMostOnce` calls that it lists as
-    /// uncertain.
+    /// Replaying a dead letter of class `uncertain` permits repeating the calls that it lists as uncertain, unless they
+    /// have a result or their provider can be asked.
     ///
     /// # Errors
     ///
     /// [`OperateError::State`] unless the row is dead, unresolved and not replayed yet; the store's error.
-    async fn replay(&self, id: RowId, by: &str, reason: Option<&str>) -> Result<RowId, OperateError>;
+    async fn replay(&self, id: RowId, by: &str, reason: Option<&str>) -> Result<RowId, OperateError> {
+        self.replay_repeating(id, Repeat::UncertainCalls, by, reason).await
+    }
+
+    /// Like [`replay`](Self::replay), with a choice of the calls of `Step` and `AtMostOnce` that are repeated.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`replay`](Self::replay).
+    async fn replay_repeating(
+        &self,
+        id: RowId,
+        repeat: Repeat,
+        by: &str,
+        reason: Option<&str>,
+    ) -> Result<RowId, OperateError> {
+        repair::repair_one(self, Repair::Replay { repeat, by, reason }, id, None).await
+    }
+
+    /// Replays, skips or retries these rows in this order, with the checks of the method for one row. Returns a report for each.
+    /// It continues if a row is refused, and stops at a [failure](RepairReport::is_failure) of the store.
+    ///
+    /// # Errors
+    ///
+    /// [`OperateError::Text`], before anything is written.
+    ///
+    /// # Cancel safety
+    ///
+    /// Each batch of up to [`Repair::MAX_BATCH_ROWS`] rows is a transaction. The committed ones stay if the future is dropped.
+    async fn repair(&self, repair: Repair<'_>, ids: &[RowId]) -> Result<Vec<RepairReport>, OperateError> {
+        repair::repair_all(self, repair, ids).await
+    }
+
+    /// Carries out one transaction of [`repair`](Self::repair). For stores: `ids` are distinct and of one table, and the texts are
+    /// valid. `now` replaces the database's clock.
+    ///
+    /// Returns the [result](RepairReport::result) of each row in the order of `ids`. A store may handle only the first rows, and
+    /// at least one, if the transaction would be too large.
+    ///
+    /// # Errors
+    ///
+    /// The store's error. Fail with a conflict rather than wait long for a lock; the caller splits a batch of several rows.
+    async fn repair_batch(
+        &self,
+        repair: Repair<'_>,
+        ids: &[RowId],
+        now: Option<DateTime<Utc>>,
+    ) -> Result<Vec<Result<RowId, OperateError>>, StoreError>;
 
     /// Processes a dispatched event or a dead letter once more, **which repeats its effects.** Returns the row of a new
     /// event, with a new `message_id`, the same payload, and the old event as its cause. All handlers run. The new
@@ -118,12 +153,12 @@ pub trait OutboxOperator: OutboxStore {
     /// Sends delivered events to a broker again, with the same `message_id`, and returns their number. Their handlers
     /// don't run again. The events of an ordering key are published in their order.
     ///
-    /// It is a [`catch_up`](Self::catch_up) with a limit.
+    /// It is a [`catch_up`](Self::catch_up) that repeats events, with a limit.
     ///
     /// # Errors
     ///
-    /// [`OperateError::Publication`], [`OperateError::TooMany`], [`OperateError::BusyKeys`], [`OperateError::LeftOut`]; the
-    /// store's error.
+    /// [`OperateError::Publication`], [`OperateError::TooMany`], [`OperateError::WaitingDeliveries`], [`OperateError::BusyKeys`],
+    /// [`OperateError::LeftOut`]; the store's error.
     async fn publish_again(
         &self,
         request: &PublishAgain<'_>,
@@ -133,18 +168,19 @@ pub trait OutboxOperator: OutboxStore {
         request.run(self, by, reason).await
     }
 
-    /// Delivers retained past events to one handler, for example to fill a new search index. **This repeats the effects
-    /// of events that the handler has already handled,** even with `Tx`. Other handlers don't run again.
+    /// Delivers retained past events to one handler, for example to fill a new search index. It is refused if the handler may
+    /// have had some of them, unless you set [`CatchUp::repeat`]. Other handlers don't run again.
     ///
     /// The events are copied into the handler's own queue, in order within each ordering key and without a
-    /// `give_up_after` deadline. New events of these keys come after them. **Check [`CatchUpReport::is_complete`]:**
+    /// `give_up_after` deadline. New events and waiting deliveries of these keys come after them. **Check [`CatchUpReport::is_complete`]:**
     /// some events can be left out, such as those that an operator skipped.
     ///
     /// The catch-up is stored. No events are purged until it has ended, and a relay finishes it if this call fails or is dropped.
     ///
     /// # Errors
     ///
-    /// [`OperateError::Handler`], [`OperateError::NotOwed`], [`OperateError::TakenOver`]; the store's error.
+    /// [`OperateError::Handler`], [`OperateError::NotOwed`], [`OperateError::Repeats`], [`OperateError::WaitingDeliveries`],
+    /// [`OperateError::TakenOver`]; the store's error.
     async fn catch_up(
         &self,
         request: &CatchUp<'_>,
@@ -154,22 +190,30 @@ pub trait OutboxOperator: OutboxStore {
         catch_up::catch_up(self, request, by, reason).await
     }
 
-    /// Deletes the events of an aggregate from all tables, with their deliveries, failed attempts and receipts.
-    /// **Unfinished events are never delivered,** and nothing is archived. Events that a relay is handling stay, and
-    /// are reported.
+    /// Deletes the events of an aggregate, or those with a header, with their deliveries, failed attempts and receipts. Nothing is
+    /// archived.
     ///
-    /// The call scans the whole outbox, because aggregates aren't indexed.
+    /// **Events that are still owed to a handler stay,** such as the one that announces the deletion. So do scheduled events and
+    /// dead letters, unless the request includes them. Don't call it in the handler of a selected event, which is owed until that
+    /// handler returns.
+    ///
+    /// The call scans the whole outbox once, unless it selects an aggregate and you have created the index that `outbox doctor` offers.
     ///
     /// # Errors
     ///
-    /// [`OperateError::Text`]; the store's error. Then some events may be deleted; repeat the call.
+    /// [`OperateError::Incomplete`] if matching events stay, also among the received events; a dry run returns that report as `Ok`.
+    /// [`OperateError::Ambiguous`], [`OperateError::Selection`], [`OperateError::Text`]. After the store's error, some events may be
+    /// deleted; repeat the call.
     async fn erase(&self, request: &Erase<'_>) -> Result<EraseReport, OperateError> {
         erase::erase(self, request).await
     }
 
-    /// Deletes all data of the given messages of an aggregate, except messages with a row that a relay holds. Returns
-    /// the number of deleted messages.
+    /// Locks all rows of these messages, and deletes those that `Erase::erasable` returns, with their failed attempts and receipts.
+    /// A message with an unreadable row stays. Returns the number of deleted messages.
     async fn erase_messages(&self, request: &Erase<'_>, messages: &[MessageId]) -> Result<u64, StoreError>;
+
+    /// Returns the store in which this service's consumers keep the events that they receive, or `None` if it has no such tables.
+    async fn received_events(&self) -> Result<Option<Box<dyn OutboxOperator>>, StoreError>;
 
     /// Ends the subscription of a handler to one event, or to all. No more such events are kept for the handler, and
     /// **the copies queued for it (deliveries) are deleted.** Returns the number of deleted copies. A relay with the
@@ -200,7 +244,9 @@ pub trait OutboxOperator: OutboxStore {
         by: &str,
         reason: Option<&str>,
         now: Option<DateTime<Utc>>,
-    ) -> Result<(), OperateError>;
+    ) -> Result<(), OperateError> {
+        repair::repair_one(self, Repair::Skip { by, reason }, id, now).await.map(drop)
+    }
 
     /// Ends the backoff of a pending row, which makes it due now.
     ///
@@ -212,7 +258,9 @@ pub trait OutboxOperator: OutboxStore {
     }
 
     /// Like [`retry_now`](Self::retry_now), but `now` replaces the database's clock.
-    async fn retry_now_at(&self, id: RowId, now: Option<DateTime<Utc>>) -> Result<(), OperateError>;
+    async fn retry_now_at(&self, id: RowId, now: Option<DateTime<Utc>>) -> Result<(), OperateError> {
+        repair::repair_one(self, Repair::RetryNow, id, now).await.map(drop)
+    }
 
     /// Releases a crashed relay's claim on a row. Use it for events that no relay handles any more; relays recover
     /// other rows themselves. The lost attempt counts and is added to the history.
@@ -268,6 +316,28 @@ pub trait OutboxOperator: OutboxStore {
     ///
     /// The store's error.
     async fn list(&self, request: &ListRequest<'_>) -> Result<ListPage, StoreError>;
+
+    /// Returns the ids of the rows that may match, oldest first, for [`Matches`]. The request's limit isn't capped, and fewer ids
+    /// mean that no row follows. The default reads the pages of a list.
+    async fn candidates(&self, request: &ListRequest<'_>) -> Result<Vec<RowId>, StoreError> {
+        matches::listed_ids(self, request).await
+    }
+
+    /// Lists those of these rows that match the request's filter, for [`Matches`]. The ids are in the order of a list, and at most
+    /// [`Repair::MAX_BATCH_ROWS`]. The default reads the pages of a list.
+    async fn list_among(&self, request: &ListRequest<'_>, ids: &[RowId]) -> Result<ListPage, StoreError> {
+        matches::listed_among(self, request, ids).await
+    }
+
+    /// Returns the [recorded calls](RowDetails::effects) of each of these rows, without the results of steps. The default shows
+    /// each row.
+    async fn effects_of(&self, rows: &[ListedRow]) -> Result<Vec<Vec<Effect>>, OperateError> {
+        let mut effects = Vec::new();
+        for row in rows {
+            effects.push(self.show(row.id, false).await?.effects);
+        }
+        Ok(effects)
+    }
 
     /// Returns a row with its failed attempts and replays; with `contents`, also its payload and headers.
     ///

@@ -40,12 +40,14 @@ impl<'a> PublishAgain<'a> {
     ) -> Result<u64, OperateError> {
         OperateError::check_texts(by, reason)?;
         self.check_publication(&store.control(self.now).await?)?;
-        let counted = self.count(store, by).await?.events;
-        if counted > u64::from(self.limit) {
+        let bounded = CatchUp { max_events: self.limit.into(), ..self.request(true) };
+        let counted = store.catch_up(&bounded, by, None).await?;
+        if counted.events > u64::from(self.limit) {
             return Err(OperateError::TooMany { limit: self.limit });
         }
+        counted.check(&self.request(true))?;
         if self.dry_run {
-            return Ok(counted);
+            return Ok(counted.events);
         }
         match store.catch_up(&self.request(false), by, reason).await? {
             report if report.is_complete() => Ok(report.events),
@@ -82,6 +84,6 @@ impl<'a> PublishAgain<'a> {
 
     fn request(&self, dry_run: bool) -> CatchUp<'a> {
         let Self { publication: handler, event, since, until, now, .. } = *self;
-        CatchUp { handler, event, header: None, since, until, dry_run, now }
+        CatchUp { event, until, repeat: true, dry_run, now, ..CatchUp::new(handler, since) }
     }
 }

@@ -1,6 +1,6 @@
 //! Deletes many finished rows for an operator, in short transactions.
 
-use crate::store::{OutboxStore, Purge, StoreError};
+use crate::store::{OutboxStore, Purge, PurgeCursor, StoreError};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -27,9 +27,10 @@ pub async fn purge_in_batches(
     let mut deleted = 0;
     let mut left = purge.limit;
     let mut last_progress = Instant::now();
+    let mut cursor = PurgeCursor::default();
     while left > 0 {
         let limit = left.min(BATCH_SIZE);
-        match store.purge(&Purge { limit, ..purge }).await {
+        match store.purge_from(&Purge { limit, ..purge }, &mut cursor).await {
             Err(error) => return (deleted, Some(PurgeStop::Failed(error))),
             Ok(report) if !report.busy => {
                 deleted += report.rows;

@@ -1,10 +1,11 @@
 //! Replays many dead letters in two steps: find, then execute.
 
-use super::{ListFilter, ListRequest, ListedRow, OperateError, OutboxOperator, StateFilter, search::search};
-use crate::row::{ErrorClass, RowId};
-use chrono::{DateTime, Utc};
+use super::{
+    ListFilter, ListedRow, Matches, OperateError, OutboxOperator, Repair, RepairReport, StateFilter,
+};
+use crate::{row::RowId, store::Repeat};
 
-/// Dead letters to replay. Bulk replays need a plan, so that you can review the rows first:
+/// Dead letters to replay, which you can review first:
 ///
 /// ```
 /// # use outbox_core as outbox_seaorm;
@@ -23,13 +24,12 @@ use chrono::{DateTime, Utc};
 /// ```
 ///
 /// The plan is a fixed list of rows: later dead letters are not included, and rows that were replayed or skipped in the
-/// meantime are refused.
+/// meantime are refused. It holds its rows in memory; [`Matches`] reads any number.
 #[derive(Clone, Debug, PartialEq)]
 #[must_use = "nothing is replayed yet"]
 pub struct ReplayPlan {
     rows: Vec<ListedRow>,
     is_complete: bool,
-    uncertain: Vec<ListedRow>,
 }
 
 /// The result for one dead letter of a plan.
@@ -53,7 +53,7 @@ impl ReplayPlan {
         filter: &ListFilter,
         limit: u32,
     ) -> Result<Self, OperateError> {
-        Self::find_at(store, None, filter, limit, None).await
+        Self::find_after(store, None, filter, limit).await
     }
 
     /// Like [`find`](Self::find), but starts after the row `after`. Pass the last row of the previous plan, so that a
@@ -68,44 +68,17 @@ impl ReplayPlan {
         filter: &ListFilter,
         limit: u32,
     ) -> Result<Self, OperateError> {
-        Self::find_at(store, after, filter, limit, None).await
-    }
-
-    /// Like [`find_after`](Self::find_after), but `now` replaces the database's clock.
-    ///
-    /// # Errors
-    ///
-    /// The store's error.
-    #[doc(hidden)]
-    pub async fn find_at(
-        store: &dyn OutboxOperator,
-        mut after: Option<RowId>,
-        filter: &ListFilter,
-        limit: u32,
-        now: Option<DateTime<Utc>>,
-    ) -> Result<Self, OperateError> {
         let filter = ListFilter { state: StateFilter::Replayable, ..filter.clone() };
-        let mut plan = Self { rows: Vec::new(), is_complete: false, uncertain: Vec::new() };
-        loop {
-            let missing = limit.saturating_sub(u32::try_from(plan.rows.len()).unwrap_or(u32::MAX));
-            // One extra row shows whether there are more.
-            let limit = missing.saturating_add(1);
-            let mut page =
-                search(store, &ListRequest { after, limit, now, ..ListRequest::new(&filter) }).await?;
-            if filter.not_class == Some(ErrorClass::Uncertain) {
-                let uncertain = page.rows.extract_if(.., |row| !row.uncertain_handlers.is_empty());
-                plan.uncertain.extend(uncertain);
-            }
-            after = page.next;
-            let found = page.rows.len();
-            plan.rows.extend(page.rows.into_iter().take(missing as usize));
-            if found > missing as usize {
-                return Ok(plan);
-            }
-            if after.is_none() {
-                return Ok(Self { is_complete: true, ..plan });
+        let mut matches = Matches::new(&filter).after(after).expecting(limit);
+        let mut rows = Vec::new();
+        while let Some(batch) = matches.next(store).await? {
+            rows.extend(batch.rows);
+            if rows.len() > limit as usize {
+                rows.truncate(limit as usize);
+                return Ok(Self { rows, is_complete: false });
             }
         }
+        Ok(Self { rows, is_complete: true })
     }
 
     /// The dead letters, oldest first.
@@ -113,18 +86,12 @@ impl ReplayPlan {
         &self.rows
     }
 
-    /// The dead letters that `not_class` has left out because a handler is uncertain, although they have another class.
-    #[doc(hidden)]
-    pub fn uncertain_in_history(&self) -> &[ListedRow] {
-        &self.uncertain
-    }
-
     /// Whether the plan has all matching dead letters; `false` if there are more than the limit.
     pub fn is_complete(&self) -> bool {
         self.is_complete
     }
 
-    /// Replays the dead letters one by one, as [`OutboxOperator::replay`] does, and returns a report for each.
+    /// Replays the dead letters, as [`OutboxOperator::repair`] does, and returns a report for each.
     /// Continues if a replay is refused. Stops at a store error, which is then the last report; a new plan finds the
     /// rest.
     ///
@@ -141,16 +108,10 @@ impl ReplayPlan {
         by: &str,
         reason: Option<&str>,
     ) -> Result<Vec<ReplayReport>, OperateError> {
-        OperateError::check_texts(by, reason)?;
-        let mut reports = Vec::new();
-        for row in self.rows {
-            let result = store.replay(row.id, by, reason).await;
-            let store_failed = matches!(result, Err(OperateError::Store(_)));
-            reports.push(ReplayReport { dead_letter: row.id, result });
-            if store_failed {
-                break;
-            }
-        }
-        Ok(reports)
+        let ids: Vec<_> = self.rows.iter().map(|row| row.id).collect();
+        let reports =
+            store.repair(Repair::Replay { repeat: Repeat::UncertainCalls, by, reason }, &ids).await?;
+        let renamed = |RepairReport { id, result }| ReplayReport { dead_letter: id, result };
+        Ok(reports.into_iter().map(renamed).collect())
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{
     ListPage, ListRequest, ListedAttempt, ListedRow, OperateError, OutboxOperator, RowDetails,
-    errors::{ErrorScope, LastFailure, RowErrors},
+    errors::{ErrorFilter, ErrorScope, LastFailure, RowErrors},
 };
 use crate::{
     row::{ErrorClass, HandlerState, RowId},
@@ -76,24 +76,17 @@ pub fn as_listed(details: RowDetails) -> ListedRow {
 ///
 /// The store's error.
 pub async fn search(store: &dyn OutboxOperator, request: &ListRequest<'_>) -> Result<ListPage, StoreError> {
-    let filter = &request.filter.errors;
-    let handler = if let ErrorScope::Handler(handler) = &filter.scope { Some(&**handler) } else { None };
     let limit = request.bounded_limit() as usize;
     let mut step = *request;
     let mut found = ListPage::default();
     let mut read = 0;
     loop {
-        let page = store.list(&step).await?;
+        let mut page = store.list(&step).await?;
         let listed = page.rows.len() + page.unreadable.len();
-        let failures = LastFailures::read(store, &page.rows, &filter.scope).await?;
+        keep_matching(store, &request.filter.errors, &mut page.rows).await?;
+        found.rows.extend(page.rows);
         found.unreadable.extend(page.unreadable);
         found.next = page.next;
-        for mut row in page.rows {
-            if filter.matches(&failures.errors_of(&row)) {
-                failures.show_error(handler, &mut row);
-                found.rows.push(row);
-            }
-        }
         read += listed;
         // A short page with a cursor means that the store has reached `max_read`.
         let has_paused = listed < step.bounded_limit() as usize
@@ -106,6 +99,44 @@ pub async fn search(store: &dyn OutboxOperator, request: &ListRequest<'_>) -> Re
             step.limit = ListRequest::MAX_LIMIT;
         }
     }
+}
+
+/// Like [`search`], but continues until the page is full or no rows are left. `max_read` only limits each statement.
+///
+/// # Errors
+///
+/// The store's error.
+pub async fn search_page(
+    store: &dyn OutboxOperator,
+    request: &ListRequest<'_>,
+) -> Result<ListPage, StoreError> {
+    let mut found = ListPage::default();
+    let mut step = ListRequest { limit: request.bounded_limit(), ..*request };
+    loop {
+        let page = search(store, &step).await?;
+        let listed = u32::try_from(page.rows.len() + page.unreadable.len()).unwrap_or(u32::MAX);
+        step = ListRequest { after: page.next, limit: step.limit.saturating_sub(listed), ..step };
+        found.rows.extend(page.rows);
+        found.unreadable.extend(page.unreadable);
+        if page.next.is_none() || step.limit == 0 {
+            return Ok(ListPage { next: page.next, ..found });
+        }
+    }
+}
+
+/// Removes the rows whose errors don't match, and gives the others the error that operators see.
+pub(super) async fn keep_matching(
+    store: &dyn OutboxOperator,
+    filter: &ErrorFilter,
+    rows: &mut Vec<ListedRow>,
+) -> Result<(), StoreError> {
+    let handler = if let ErrorScope::Handler(handler) = &filter.scope { Some(&**handler) } else { None };
+    let failures = LastFailures::read(store, rows, &filter.scope).await?;
+    rows.retain(|row| filter.matches(&failures.errors_of(row)));
+    for row in rows {
+        failures.show_error(handler, row);
+    }
+    Ok(())
 }
 
 /// Cuts a page at the request's limit, and moves its cursor there.

@@ -3,7 +3,7 @@
 use super::{BlockCause, BlockedKey, BlockedSchedule, EventSignals, HandlerFailures, HandlerSignals, Outage};
 use crate::event::EventName;
 use crate::store::{
-    BackfillRun, Control, HandlerSets, LiveRelay, PauseEntry,
+    BackfillRun, Control, HandlerSets, LiveRelay, Pause, PauseEntry,
     delivery::{event_type_of, split_queue_name},
 };
 use chrono::{DateTime, TimeDelta, Utc};
@@ -140,6 +140,17 @@ impl Signals {
     /// Sums a count over all events: `signals.total(|event| event.ready)`.
     pub fn total(&self, count: impl Fn(&EventSignals) -> u64) -> u64 {
         self.events.iter().map(count).sum()
+    }
+
+    /// Whether all dead letters were counted. Counting stops at [`EventSignals::MAX_COUNTED`].
+    pub fn has_all_dead(&self) -> bool {
+        self.total(EventSignals::dead_letters) < u64::from(EventSignals::MAX_COUNTED)
+    }
+
+    /// Returns the pause of this handler, or else that of all delivery.
+    pub fn pause_of(&self, handler: &HandlerSignals) -> Option<&PauseEntry> {
+        let is_own = |entry: &&PauseEntry| matches!(&entry.pause, Pause::Handler(id) if *id == handler.id || id == handler.name());
+        self.pauses.iter().find(is_own).or_else(|| self.pauses.iter().find(|entry| entry.pause == Pause::All))
     }
 
     /// Builds a snapshot of an outbox's state. `events` holds the row counts of the outbox and of the per-handler

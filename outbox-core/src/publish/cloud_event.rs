@@ -9,6 +9,11 @@ use std::collections::BTreeMap;
 
 const STRUCTURED: &str = "application/cloudevents+json";
 
+/// Builds the message that a publication with default settings sends for a stored event.
+pub fn outgoing(cx: &MessageContext, destination: String, key: Option<String>) -> Outgoing {
+    message(cx, 0, destination, key, None, false)
+}
+
 /// Builds the CloudEvent message for a stored event. The payload is copied without being decoded.
 pub(super) fn message(
     cx: &MessageContext,

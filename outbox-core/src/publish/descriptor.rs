@@ -5,6 +5,7 @@ use crate::event::EventName;
 /// What a publication sends, and where to. See [`Router::publications`](crate::Router::publications).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
+#[allow(clippy::struct_excessive_bools, reason = "the properties are independent")]
 pub struct PublicationDescriptor {
     /// The stable id of the publication.
     pub id: String,
@@ -16,6 +17,8 @@ pub struct PublicationDescriptor {
     pub has_own_key: bool,
     /// Whether [`Publication::encode`](super::Publication::encode) changes the messages.
     pub is_encoded: bool,
+    /// Whether the messages [reach no broker](super::Publisher::is_local).
+    pub is_local: bool,
 }
 
 /// An event version that a publication sends. An older version that only an upcast function reads has no Rust

@@ -5,7 +5,7 @@
 
 pub(crate) mod cached;
 mod checks;
-mod cloud_event;
+pub(crate) mod cloud_event;
 mod descriptor;
 pub(crate) mod dial;
 mod message;
@@ -20,7 +20,7 @@ pub use message::{HEADERS_ATTRIBUTE, Outgoing, PACKED_HEADERS};
 pub(crate) use publication::AnyPublication;
 pub use publication::Publication;
 
-use std::{error::Error, fmt, future::Future, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, error::Error, fmt, future::Future, sync::Arc, time::Duration};
 
 /// The timeout for publishing a message. A publisher must return within this time, and must not send the
 /// message afterwards.
@@ -121,12 +121,22 @@ pub trait Publisher: Send + Sync + 'static {
     /// # Errors
     ///
     /// The broker can't be queried. The relay then logs a warning and starts, and messages wait for a
-    /// successful check. Return [`PublishError::Rejected`] if the login lacks the permission for the check:
-    /// messages are then published without it.
+    /// successful check. After [`PublishError::Rejected`], messages are published without the check. So if the login
+    /// lacks the permission for it, return that error only if no confirmed message can be lost, and otherwise a problem.
     fn check(
         &self,
         destinations: &[String],
     ) -> impl Future<Output = Result<Vec<DestinationProblem>, PublishError>> + Send;
+
+    /// Returns the order in which consumers get the messages of one key that go to these destinations. A start fails unless they
+    /// stay in order. The list is empty if destinations are chosen for each message. Default: each destination has its own order.
+    ///
+    /// # Errors
+    ///
+    /// The broker can't be queried. The process then starts, and repeats the call every minute.
+    fn order_of(&self, destinations: &[String]) -> impl Future<Output = Result<Order, PublishError>> + Send {
+        std::future::ready(Ok(Order::of_each(destinations)))
+    }
 
     /// Whether a destination can have this name. If not, [`publish`](Self::publish) is called without a check, and has to
     /// reject the message, so that it doesn't wait forever.
@@ -137,6 +147,12 @@ pub trait Publisher: Send + Sync + 'static {
     /// Whether [`publish`](Self::publish) would fail if the destination really had this problem. If so, the relay sends
     /// messages despite the problem, because the broker can have a route that [`check`](Self::check) can't see.
     fn is_found_by_publishing(&self, _problem: &DestinationProblem) -> bool {
+        false
+    }
+
+    /// Whether the messages go to the service's own tables instead of a broker, as the requests of webhooks do. An AsyncAPI
+    /// document leaves such a publication out. Default: no.
+    fn is_local(&self) -> bool {
         false
     }
 }
@@ -158,12 +174,40 @@ impl<P: Publisher> Publisher for Arc<P> {
         P::check(self, destinations).await
     }
 
+    async fn order_of(&self, destinations: &[String]) -> Result<Order, PublishError> {
+        P::order_of(self, destinations).await
+    }
+
     fn is_valid_destination(&self, name: &str) -> bool {
         P::is_valid_destination(self, name)
     }
 
     fn is_found_by_publishing(&self, problem: &DestinationProblem) -> bool {
         P::is_found_by_publishing(self, problem)
+    }
+
+    fn is_local(&self) -> bool {
+        P::is_local(self)
+    }
+}
+
+/// The order that a broker keeps among the messages of one key. See [`Publisher::order_of`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Order {
+    /// The messages stay in order within each of these topics, queues or streams, but not between them.
+    Within(BTreeSet<String>),
+    /// The messages can arrive in any order. The text gives the reason and the remedy, and follows "because".
+    Lost(String),
+}
+
+impl Order {
+    /// The messages stay in order, whatever their destinations.
+    pub const KEPT: Self = Self::Within(BTreeSet::new());
+
+    /// Returns the order of a broker in which each destination has its own.
+    pub fn of_each(destinations: &[String]) -> Self {
+        Self::Within(destinations.iter().cloned().collect())
     }
 }
 

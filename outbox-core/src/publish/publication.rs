@@ -1,7 +1,7 @@
 //! Which events are published, where to, and in which form.
 
 use super::{
-    DestinationProblem, Outgoing, PUBLISH_TIMEOUT, PublicationDescriptor, PublishError, Publisher,
+    DestinationProblem, Order, Outgoing, PUBLISH_TIMEOUT, PublicationDescriptor, PublishError, Publisher,
     checks::Checks, cloud_event, descriptor::PublishedEvent,
 };
 use crate::{
@@ -93,7 +93,8 @@ impl<P: Publisher> Publication<P> {
         self
     }
 
-    /// Sets the topic, exchange or subject. Without it, each event goes to a destination with the name of the event.
+    /// Sets the topic, exchange or subject. Without it, each event goes to a destination with the name of the event,
+    /// and a start fails if the broker keeps no order between those of ordered events.
     pub fn to(mut self, destination: impl Into<String>) -> Self {
         self.destination = Destination::Fixed(destination.into());
         self
@@ -245,7 +246,11 @@ pub(crate) trait AnyPublication: Send + Sync {
     fn check(
         &self,
     ) -> Pin<Box<dyn Future<Output = Result<Vec<DestinationProblem>, PublishError>> + Send + '_>>;
+
+    fn order_of<'a>(&'a self, destinations: &'a [String]) -> OrderFuture<'a>;
 }
+
+type OrderFuture<'a> = Pin<Box<dyn Future<Output = Result<Order, PublishError>> + Send + 'a>>;
 
 impl<P: Publisher> AnyPublication for Publication<P> {
     fn has_several_destinations(&self) -> bool {
@@ -310,6 +315,7 @@ impl<P: Publisher> AnyPublication for Publication<P> {
             is_structured: self.is_structured,
             has_own_key: self.key.is_some(),
             is_encoded: self.encode.is_some(),
+            is_local: self.publisher.is_local(),
         }
     }
 
@@ -321,6 +327,10 @@ impl<P: Publisher> AnyPublication for Publication<P> {
             events.filter_map(|event| self.destination_of(event.event_type)).collect();
         let destinations: Vec<_> = destinations.into_iter().collect();
         Box::pin(async move { self.publisher.check(&destinations).await })
+    }
+
+    fn order_of<'a>(&'a self, destinations: &'a [String]) -> OrderFuture<'a> {
+        Box::pin(async move { self.publisher.order_of(destinations).await })
     }
 }
 

@@ -9,6 +9,7 @@ use crate::{
 };
 use std::{
     any::Any,
+    collections::BTreeMap,
     fmt,
     sync::{
         Arc,
@@ -72,6 +73,7 @@ pub enum LastSave {
 /// ```
 pub struct EventBuffer<M> {
     pending: Vec<PendingEvent<M>>,
+    headers: BTreeMap<String, String>,
     last_save: LastSave,
     /// The state that [`LastSave::CommitUnknown`] has replaced. It applies again if that commit has failed.
     before_commit: LastSave,
@@ -129,6 +131,20 @@ impl<M> EventBuffer<M> {
         message_id
     }
 
+    /// Gives all events of this buffer a header, such as their `tenant`, whether they are raised before or after this call. An
+    /// aggregate keeps the header for its later saves.
+    ///
+    /// It replaces a header of the same name that the events inherit, or get from a column through `headers(…)`.
+    pub fn set_header(&mut self, name: impl Into<String>, value: impl Into<String>) {
+        self.headers.insert(name.into(), value.into());
+    }
+
+    /// The headers from [`set_header`](Self::set_header).
+    #[doc(hidden)]
+    pub fn headers(&self) -> &BTreeMap<String, String> {
+        &self.headers
+    }
+
     fn push(&mut self, entry: PendingEvent<M>) {
         self.pending.push(entry);
         self.last_save_failed = false;
@@ -160,7 +176,7 @@ impl<M> EventBuffer<M> {
             PendingEvent::Ready(envelope) => (**envelope).clone(),
             PendingEvent::Lazy(_, _, event) => event(saved),
         };
-        self.pending.iter().map(resolve).collect()
+        with_headers(self.pending.iter().map(resolve).collect(), &self.headers)
     }
 
     /// Returns the unsaved events, or `None` if one of them can only be built from the aggregate's saved database row.
@@ -170,7 +186,7 @@ impl<M> EventBuffer<M> {
             PendingEvent::Ready(envelope) => Some((**envelope).clone()),
             PendingEvent::Lazy(..) => None,
         };
-        self.pending.iter().map(ready).collect()
+        Some(with_headers(self.pending.iter().map(ready).collect::<Option<_>>()?, &self.headers))
     }
 
     /// Checks for events that were invalid when they were raised: every save would fail.
@@ -289,10 +305,23 @@ impl<M> EventBuffer<M> {
     }
 }
 
+/// Adds headers to resolved events. It isn't a method, so that it isn't compiled for each model.
+fn with_headers(
+    events: Result<Vec<Envelope>, EventError>,
+    headers: &BTreeMap<String, String>,
+) -> Result<Vec<Envelope>, EventError> {
+    let mut events = events?;
+    for event in &mut events {
+        event.headers.extend(headers.clone());
+    }
+    Ok(events)
+}
+
 impl<M> Default for EventBuffer<M> {
     fn default() -> Self {
         Self {
             pending: Vec::new(),
+            headers: BTreeMap::new(),
             last_save: LastSave::Settled,
             before_commit: LastSave::Settled,
             last_save_failed: false,

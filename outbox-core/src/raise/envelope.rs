@@ -6,7 +6,7 @@ use crate::event::{
     OutboxEvent, encode,
 };
 use crate::raise::{
-    DueTime, Raisable,
+    DueTime, Raisable, ReceiverIds,
     cause::{self, Cause},
     trace::{self, BAGGAGE, Headers, TRACEPARENT, TraceContext},
 };
@@ -21,6 +21,7 @@ use std::{borrow::Cow, collections::BTreeMap, fmt, sync::Arc, time::Duration};
 /// [`EventMetadata`](crate::EventMetadata), or the trace headers with [`trace::set_source`].
 #[derive(Clone, PartialEq)]
 #[non_exhaustive]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent properties")]
 pub struct Envelope {
     /// The id of the message.
     pub message_id: MessageId,
@@ -57,6 +58,10 @@ pub struct Envelope {
     keyed_by_caller: bool,
     /// Whether the store must assign the event the next sequence number of its aggregate.
     needs_number: bool,
+    /// Whether a backfill has set the header of the receivers.
+    names_receivers: bool,
+    /// Whether the event was received without a handler. The row's state records that instead.
+    pub(crate) is_unhandled: bool,
 }
 
 impl Envelope {
@@ -140,6 +145,8 @@ impl Envelope {
             give_up_after: None,
             keyed_by_caller: false,
             needs_number: false,
+            names_receivers: false,
+            is_unhandled: false,
         }
     }
 
@@ -173,6 +180,18 @@ impl Envelope {
     pub(crate) fn with_time_left(mut self, time_left: Option<Duration>) -> Self {
         self.give_up_after = time_left;
         self
+    }
+
+    /// Marks a received event as one that no handler takes, so that it is stored as finished.
+    #[doc(hidden)]
+    pub fn without_handler(self) -> Self {
+        Self { is_unhandled: true, ..self }
+    }
+
+    /// Whether the event is to be stored as finished, because it has [no handler](Self::without_handler).
+    #[doc(hidden)]
+    pub fn is_unhandled(&self) -> bool {
+        self.is_unhandled
     }
 
     /// Whether the event is ordered by its aggregate.
@@ -229,6 +248,13 @@ impl Envelope {
         self
     }
 
+    /// Limits the event to these handlers and publications. For backfills, which first check that all relays respect the header.
+    #[doc(hidden)]
+    pub fn set_receivers(&mut self, receivers: &ReceiverIds) {
+        self.headers.insert(ReceiverIds::HEADER.to_owned(), receivers.to_string());
+        self.names_receivers = true;
+    }
+
     /// Sets the correlation id.
     pub fn with_correlation_id(mut self, id: impl Into<String>) -> Self {
         self.correlation_id = Some(id.into());
@@ -262,7 +288,8 @@ impl Envelope {
     ///
     /// # Errors
     ///
-    /// The first text that is too long or contains NUL, a missing aggregate, or a scheduled event with an ordering key.
+    /// The first text that is too long or contains NUL, a missing aggregate, a scheduled event with an ordering key, or the
+    /// header of the receivers.
     #[doc(hidden)]
     pub fn check(&self) -> Result<(), EventError> {
         let event = self.event_name();
@@ -272,6 +299,9 @@ impl Envelope {
         }
         if self.due.is_some() && self.ordering_key.is_some() {
             return Err(EventError::ScheduledInOrder { event, message_id });
+        }
+        if !self.names_receivers && self.headers.contains_key(ReceiverIds::HEADER) {
+            return Err(EventError::ReservedHeader { event, message_id, header: ReceiverIds::HEADER });
         }
         let texts = [
             ("aggregate type", self.aggregate_type.as_deref(), MAX_AGGREGATE_TYPE_BYTES),
@@ -328,7 +358,7 @@ pub(crate) struct Stamp {
 impl Stamp {
     pub(crate) fn now() -> Self {
         // Databases store whole microseconds. With more digits, the stored event would differ from the raised one.
-        let occurred_at = Utc::now().trunc_subsecs(6);
+        let occurred_at = crate::clock::wall_time().trunc_subsecs(6);
         let origin = Origin { cause: cause::current(), trace: trace::from_source() };
         Self { message_id: MessageId::new(), occurred_at, origin }
     }

@@ -10,6 +10,10 @@
 //! * A *slot* is one unit of the relay's `concurrency`. A row keeps its slot for all its handlers.
 //! * A row *begins* when the relay starts to renew its lease. Until then, it waits only until `begin_by`, so that it can
 //!   be released while the lease still holds.
+//! * A *first try* calls a batch handler with `Tx` before its events are handed over as deliveries (module `first_try`).
+//! * A *verdict* is the report of a call's transaction on its rollback. It can reclassify the failure (`handler::Verdict`).
+//! * To *dispatch* a row is to finish it for all handlers. With a `Dispatch`, a first try's transaction writes that mark itself.
+//! * The *plan* determines which events a relay claims, and which handlers get a delivery instead of a call (`peers::Plan`).
 //!
 //! Nothing here changes the stored row. Results are recorded in the [`Row`], from which the module `run` decides its next
 //! state. The parent module lists the steps before and after this one.
@@ -18,14 +22,15 @@ mod batch;
 
 use super::{
     gate::{Gate, Slot, Slots, Ticket},
-    once::{AtMostOnceCall, uncertain},
+    log::log_unanswered_call,
+    once::{self, Next},
     rate_limit::take_permit,
     row::{OwnedRow, Row},
     shared::RelayShared,
     span::{call_span, end_span},
 };
 use crate::{
-    handler::{catch_panic, run_handler},
+    handler::{OncePart, catch_panic, run_handler},
     observe::Observed,
     router::{Entry, age_limit::AgeBudget},
     row::last_error::mark_tenant,
@@ -61,6 +66,7 @@ async fn call(
     slot: &mut Option<Slot>,
 ) -> Result<(), NotCalled> {
     let mut pending = PendingCall::new(shared, handler, rows);
+    pending.check_expiry()?;
     pending.identify_tenant()?;
     pending.wait_for_turn().await?;
     pending.take_slot(slot).await?;
@@ -109,6 +115,14 @@ impl<'a> PendingCall<'a> {
             ticket: Ticket::new(rows[0].take_role(handler), is_batch(rows)),
             rows,
         }
+    }
+
+    /// Rejects an expired row, which has started only so that a handler can finish its step.
+    fn check_expiry(&self) -> Result<(), NotCalled> {
+        if self.first.task.claimed.is_too_late() && self.entry.once != Some(OncePart::Step) {
+            return Err(self.reject(once::too_late()));
+        }
+        Ok(())
     }
 
     /// Runs the handler's `circuit_by` function, if it has one. A panic in that function fails the row.
@@ -254,12 +268,12 @@ async fn invoke<'a>(
     let message = owned.message(shared, entry);
     owned.row.results().is_calling = true;
     let span = call_span(entry, row);
-    let (mut result, is_uncertain) = if entry.is_once {
-        Box::pin(AtMostOnceCall { shared, entry, message: &message }.call().instrument(span.clone())).await
+    let (mut result, next) = if let Some(part) = entry.once {
+        Box::pin(once::call(shared, entry, part, &message).instrument(span.clone())).await
     } else {
         let batch = entry.batch_size.map(|_| [message.clone()].into());
         let call = shared.new_call(entry, message, batch);
-        (run_handler(&*entry.run, call).instrument(span.clone()).await, false)
+        (run_handler(&*entry.run, call).instrument(span.clone()).await, Next::Ordinary)
     };
     end_span(span, &result);
 
@@ -270,12 +284,18 @@ async fn invoke<'a>(
     {
         failure.class = ErrorClass::Transient;
     }
-    gate.record(ticket, row, &mut result);
-    if is_uncertain {
-        gate.stop_early_probes();
-        result = result.map_err(|failure| uncertain(&failure));
+    if next == Next::Postponed {
+        gate.record_no_call(ticket);
+    } else {
+        gate.record(ticket, row, &mut result);
     }
-    vec![(owned, result)]
+    if matches!(next, Next::Uncertain(_)) {
+        gate.stop_early_probes();
+    }
+    if let (Next::Ask, Err(Failure { class, error, .. })) = (next, &result) {
+        log_unanswered_call(row, &entry.id, *class, error);
+    }
+    vec![(owned, result.map_err(|failure| next.apply(failure)))]
 }
 
 /// Records in a row the result of a handler call, or the reason why a pause or an open circuit prevented the call.

@@ -51,7 +51,7 @@ pub struct RelayConfig {
     #[serde(serialize_with = "time_span::serialize")]
     pub wait_for_programs: Option<Duration>,
     /// The number of rows that a relay usually claims and keeps in memory; 1 to 1,000, default 100. During a backlog
-    /// the relay holds up to twenty times as many rows (except on SQLite), provided that its handlers can finish those
+    /// the relay holds up to twenty times as many rows (five times on SQLite), provided that its handlers can finish those
     /// rows in 100 ms or handle them concurrently. `max_payload_bytes` limits the memory.
     pub batch_size: u32,
     /// The number of rows that are handled concurrently; 1 to 10,000, default 32. Other claimed rows wait in memory,
@@ -112,8 +112,8 @@ pub struct Retention {
     /// forever. A replayed dead letter stays at least until the new row that the replay created is deleted.
     #[serde(serialize_with = "time_span::serialize")]
     pub resolved: Option<Duration>,
-    /// How long to keep the records of failed attempts of dispatched, resolved or deleted rows, and the `AtMostOnce`
-    /// receipts of deleted rows; default 30 days. `None`: forever.
+    /// How long to keep the records of failed attempts of dispatched, resolved or deleted rows, and the recorded
+    /// calls of deleted rows; default 30 days. `None`: forever.
     #[serde(serialize_with = "time_span::serialize")]
     pub history: Option<Duration>,
     /// A placeholder for settings of later versions. Fill it with `..Retention::default()`.

@@ -3,11 +3,14 @@
 //! A poll takes up to three requests for each table: two claims and a recovery. A timer whose last poll has left nothing sends
 //! the [check](OutboxStore::may_have_due_rows) first. If that finds no row, it also stands for the other polls that are due soon.
 //! The timers keep their intervals, so no row waits longer for it.
+//!
+//! Each poll is still sent every [`MAX_POLL_GAP`], to find out whether it works. After a check without rows, a relay with
+//! [many routes](MANY_ROUTES) sends it for only one of them.
 
 use super::{health::HealthStatus, peers::Peers, shared::RelayShared};
 use crate::{
     store::{STORE_TIMEOUT, StoreErrorKind, delivery::Table, with_time_limit},
-    tuning::{CONTROL_INTERVAL, MAX_POLL_GAP, SLOW_CHECK},
+    tuning::{CONTROL_INTERVAL, MANY_ROUTES, MAX_POLL_GAP, SLOW_CHECK},
 };
 use tokio::time::Instant;
 
@@ -43,7 +46,18 @@ impl IdleCheck {
     pub(super) fn may_replace(&self, poll: Poll, shared: &RelayShared) -> bool {
         let interval = shared.config.poll_max.max(CONTROL_INTERVAL);
         self.last_polls[poll.index()].is_some_and(|at| at.elapsed().saturating_add(interval) < MAX_POLL_GAP)
-            && self.suspended_at.max(self.slow_at).is_none_or(|at| at.elapsed() >= MAX_POLL_GAP)
+            && self.is_useful(shared)
+    }
+
+    /// Whether a check is cheaper than the lookups that it can spare a poll which is sent anyway.
+    pub(super) fn may_narrow(&self, peers: &Peers) -> bool {
+        let plan = peers.plan();
+        let routes: usize = Table::ALL.into_iter().map(|table| plan.open(table).len()).sum();
+        routes > MANY_ROUTES && self.is_useful(peers.shared())
+    }
+
+    fn is_useful(&self, shared: &RelayShared) -> bool {
+        self.suspended_at.max(self.slow_at).is_none_or(|at| at.elapsed() >= MAX_POLL_GAP)
             && !matches!(shared.health.status(), HealthStatus::Failing { .. })
     }
 

@@ -49,6 +49,12 @@ pub(crate) fn log_failure(operation: &'static str, error: &StoreError) {
     log!(error, operation, %error, "the outbox store failed; the relay retries");
 }
 
+/// Logs the failure of a step's call. Its row waits without a failed attempt, which isn't logged as a warning.
+pub(super) fn log_unanswered_call(row: &ClaimedRow, handler: &str, class: ErrorClass, error: &str) {
+    let (id, message_id) = (row.id.0, row.envelope.message_id);
+    log!(warn, id, %message_id, handler, class = class.as_str(), error, "a call has no result, so the provider will be asked");
+}
+
 pub(crate) fn log_transition(row: &ClaimedRow, transition: &Transition) {
     let id = row.id.0;
     let message_id = row.envelope.message_id;

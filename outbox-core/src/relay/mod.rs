@@ -374,6 +374,8 @@ impl Relay<dyn OutboxStore> {
         let (_, occurrences) = Box::pin(Schedules::new(None).store_occurrences(&peers)).await;
         let mut pump = Pump::new(&peers, RecoverySchedule::new(self.config.lease));
         let upkeep = Upkeep::new(&peers);
+        let is_abandoned = peers.plan().has_abandoned_catch_up;
+        let caught_up = if is_abandoned { Box::pin(upkeep.finish_abandoned()).await } else { Ok(()) };
         let (_stop, stopped) = watch::channel(false);
         let report = tokio::select! {
             biased;
@@ -381,8 +383,9 @@ impl Relay<dyn OutboxStore> {
             () = upkeep.renew_leases(stopped) => unreachable!("the sender lives as long as this pass"),
         };
         drop(timeout(STORE_TIMEOUT, self.store.warn_of_setup()).await);
-        // This error is returned last, so that a failing schedule delays no event.
+        // These errors are returned last, so that a failing schedule or catch-up delays no event.
         occurrences?;
+        caught_up?;
         Ok(report)
     }
 

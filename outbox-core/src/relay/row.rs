@@ -59,6 +59,8 @@ pub(super) struct RowTask {
     pub(super) delivery_of: Option<String>,
     /// The ids of the handlers that get a delivery when the row is marked.
     pub(super) hand_over: Vec<String>,
+    /// Whether one of those handlers has to wait for a catch-up, so that the row gets no first try.
+    pub(super) awaits_catch_up: bool,
     /// Whether this is a first try, whose failure doesn't count as an attempt.
     pub(super) is_first_try: bool,
 }
@@ -130,8 +132,7 @@ impl Results {
 
 /// Decides the next state of a row from the results of its handlers and the retry policy of its event.
 pub(super) fn next_state(shared: &RelayShared, row: &ClaimedRow, reports: &[HandlerReport]) -> Transition {
-    let policy = shared.router.retry(&row.envelope.event_type).unwrap_or(&shared.config.retry);
-    decide(row, reports, policy, fastrand::f64())
+    decide(row, reports, shared.retry_policy(row), fastrand::f64())
 }
 
 /// A message from a task that handles claimed rows to the relay's main loop.

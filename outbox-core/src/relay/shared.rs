@@ -8,7 +8,9 @@ use crate::{
     handler::{Call, MessageContext},
     observe::{Observed, Observers},
     router::{Entry, Router},
+    row::{ClaimedRow, RetryPolicy},
     store::{OutboxStore, StoreError},
+    tuning::{MAX_HELD_BATCHES, MAX_HELD_BATCHES_OF_ONE_WRITER},
 };
 use chrono::{DateTime, Utc};
 use std::sync::Arc;
@@ -30,6 +32,18 @@ pub(super) struct RelayShared {
 }
 
 impl RelayShared {
+    /// The most events in one call of a batch handler, or `None` for another handler. With a single writer, a large claim must not
+    /// lengthen the handler's transaction, which blocks the application.
+    pub(super) fn max_batch_rows(&self, entry: &Entry) -> Option<usize> {
+        let most = if self.store.claims_at_once() { usize::MAX } else { self.config.batch_size as usize };
+        entry.batch_size.map(|size| size.min(most))
+    }
+
+    /// The most rows of a table that the relay holds during a backlog, as a multiple of `batch_size`.
+    pub(super) fn max_held_batches(&self) -> usize {
+        if self.store.claims_at_once() { MAX_HELD_BATCHES } else { MAX_HELD_BATCHES_OF_ONE_WRITER }
+    }
+
     /// Creates a call of a handler. `batch` has all messages if the handler takes batches.
     pub(super) fn new_call(
         &self,
@@ -38,6 +52,10 @@ impl RelayShared {
         batch: Option<Arc<[MessageContext]>>,
     ) -> Call {
         Call::new(entry.id.clone(), message, batch, self.router.states().clone(), self.store.canceller())
+    }
+
+    pub(super) fn retry_policy(&self, row: &ClaimedRow) -> &RetryPolicy {
+        self.router.retry(&row.envelope.event_type).unwrap_or(&self.config.retry)
     }
 
     /// Reports the result of a store operation to health, outage detection, log and observers.

@@ -17,18 +17,19 @@ use crate::{
     observe::Observed,
     router::Router,
     row::{
-        AttemptOutcome, ClaimedRow, ErrorClass, Failure, HandlerReport, HandlerState, LeaseToken, Transition,
-        UnreadableRow, decide_after_crashes, isolation,
+        AttemptOutcome, ClaimedRow, ErrorClass, FailedAttempt, Failure, HandlerReport, HandlerState,
+        LeaseToken, NOT_CALLED, Progress, Transition, UnreadableRow, decide_after_crashes, isolation,
     },
     store::{
         Claimed,
         delivery::{Table, take_handler},
     },
+    tuning::HELD_DELAY,
 };
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
     sync::Arc,
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 /// The store's response to a claim, with the details of the request.
@@ -67,7 +68,8 @@ pub(super) async fn start(peers: &Peers, in_flight: &mut InFlight, claim: ClaimR
 
         // Choose the handlers that get deliveries. The others are called, unless they are done already.
         let delivery_of = if table == Table::Deliveries { take_handler(&mut row.envelope) } else { None };
-        let is_too_late = row.time_left == Some(Duration::ZERO);
+        let misaddressed = peers.apply_receivers(plan.as_deref(), table, route, &mut row);
+        let is_too_late = row.is_too_late();
         let hand_over = match (&mut hand_overs, route) {
             (Some(hand_overs), Some(route)) if table == Table::Outbox && can_start && !is_too_late => {
                 hand_overs.take(route, &mut row)
@@ -75,18 +77,19 @@ pub(super) async fn start(peers: &Peers, in_flight: &mut InFlight, claim: ClaimR
             _ => Vec::new(),
         };
         let handlers = shared.router.pending(table, route, &row);
-
-        // End the row here if no handler may be called.
-        let kills_relays =
-            !handlers.is_empty() && isolation(row.crashes, shared.config.max_crashes).is_none();
-        let unstarted = if is_too_late || (kills_relays && can_start) {
-            Some(Box::pin(end_without_calls(shared, &handlers, &row)).await)
-        } else {
-            (!can_start).then_some(Transition::Release)
+        let is_held = |id: &String| plan.as_ref().is_some_and(|plan| plan.is_held(id, &row.envelope));
+        let awaits_catch_up = hand_over.iter().any(is_held);
+        let is_waiting = delivery_of.as_ref().is_some_and(is_held);
+        let task = RowTask {
+            claimed: Arc::new(row),
+            token,
+            handlers,
+            delivery_of,
+            hand_over,
+            awaits_catch_up,
+            is_first_try: false,
         };
-        let task =
-            RowTask { claimed: Arc::new(row), token, handlers, delivery_of, hand_over, is_first_try: false };
-        if let Some(transition) = unstarted {
+        if let Some(transition) = unstarted(shared, &task, can_start, is_waiting).await {
             if transition != Transition::TooLate {
                 ended_keys.extend(key);
             }
@@ -96,10 +99,8 @@ pub(super) async fn start(peers: &Peers, in_flight: &mut InFlight, claim: ClaimR
 
         // Add the row to the run of its key.
         let run = key.map_or(runs.len(), |key| *run_of_key.entry(key).or_insert(runs.len()));
-        if run == runs.len() {
-            runs.push(Vec::new());
-        }
-        let report = without_handlers(&shared.router, table, route, &task.claimed);
+        runs.resize_with(runs.len().max(run + 1), Vec::new);
+        let report = without_handlers(&shared.router, table, route, &task.claimed).or(misaddressed);
         runs[run].push(NewRow { batching: batching(shared, &task), task, route, report, roles: Vec::new() });
     }
 
@@ -113,6 +114,33 @@ fn observe(shared: &RelayShared, claimed: &Claimed, sent_at: Instant) {
     shared.observers.notify(&Observed::Claimed { rows, took: sent_at.elapsed() });
 }
 
+/// Returns the next state of a row for which no handler may be called. `is_held` means that it is a delivery which waits for a catch-up.
+async fn unstarted(
+    shared: &RelayShared,
+    task: &RowTask,
+    can_start: bool,
+    is_held: bool,
+) -> Option<Transition> {
+    let RowTask { claimed: row, handlers, delivery_of, .. } = task;
+    let kills_relays = !handlers.is_empty() && isolation(row.crashes, shared.config.max_crashes).is_none();
+    if (row.is_too_late() || (kills_relays && can_start))
+        && let Some(end) = Box::pin(end_without_calls(shared, handlers, row, kills_relays)).await
+    {
+        Some(end)
+    } else if can_start {
+        delivery_of.as_deref().filter(|_| is_held).map(wait_for_catch_up)
+    } else {
+        Some(Transition::Release)
+    }
+}
+
+/// Postpones a delivery, because a catch-up of its handler may still queue older events of its key.
+fn wait_for_catch_up(handler: &str) -> Transition {
+    let error = format!("{NOT_CALLED}it waits for a catch-up");
+    let failed = FailedAttempt { handler: Some(handler.to_owned()), class: ErrorClass::Paused, error };
+    Transition::Wait { delay: HELD_DELAY, outcome: AttemptOutcome::new(Progress::new(), vec![failed]) }
+}
+
 /// Whether a row has to wait because an earlier row of its ordering key is unreadable.
 fn is_behind(row: &ClaimedRow, unreadable: &[UnreadableRow]) -> bool {
     let key = &row.envelope.ordering_key;
@@ -122,10 +150,15 @@ fn is_behind(row: &ClaimedRow, unreadable: &[UnreadableRow]) -> bool {
 
 /// Decides the final state of a row whose `give_up_after` is over, or that was running in too many crashes. If a
 /// handler has refused the row, or may have had an effect that must not repeat, the row becomes a dead letter, so that
-/// an operator sees it.
-async fn end_without_calls(shared: &RelayShared, handlers: &[usize], row: &ClaimedRow) -> Transition {
-    match unfinished_calls(shared, handlers, row).await {
-        Ok(reports) if row.time_left != Some(Duration::ZERO) => decide_after_crashes(row, reports),
+/// an operator sees it. Returns `None` for an expired row that has to run, because a handler hasn't finished its step.
+async fn end_without_calls(
+    shared: &RelayShared,
+    handlers: &[usize],
+    row: &ClaimedRow,
+    kills_relays: bool,
+) -> Option<Transition> {
+    Some(match unfinished_calls(shared, handlers, row, !kills_relays).await.transpose()? {
+        Ok(reports) if !row.is_too_late() => decide_after_crashes(row, reports),
         Ok(reports) if !reports.is_empty() => next_state(shared, row, &reports),
         Ok(_) if row.progress.values().any(|state| *state == HandlerState::Refused) => {
             Transition::Dead(AttemptOutcome::default())
@@ -136,7 +169,7 @@ async fn end_without_calls(shared: &RelayShared, handlers: &[usize], row: &Claim
             shared.record("claim", Err::<(), _>(error));
             Transition::Release
         }
-    }
+    })
 }
 
 /// Returns the result of a row whose event has no handler, or `None` if it has handlers. An ignored event counts as

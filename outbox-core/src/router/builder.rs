@@ -13,7 +13,8 @@ use super::{
 };
 use crate::{
     event::{EventInfo, EventName, OutboxEvent, registered_events},
-    handler::{Requirement, States},
+    handler::{OncePart, Requirement, States},
+    origin::log,
     router::CodeLocation,
     row::RetryPolicy,
 };
@@ -154,8 +155,10 @@ impl RouterBuilder {
         builder
     }
 
-    /// Registers only these functions with `#[handler]`, for example in a test. [`build`](Self::build) fails if one is
-    /// missing. With `[]`, the router has none of them on purpose. In `start_with`, it replaces the default of running all.
+    /// Registers only the functions with `#[handler]` that have exactly these ids, for example in a test.
+    /// [`build`](Self::build) fails if one is missing.
+    ///
+    /// With `[]`, the router has none of them on purpose. In `start_with`, it replaces the default of running all.
     #[track_caller]
     pub fn discover_only<const N: usize>(mut self, ids: [&str; N]) -> Self {
         self.selection.implicit.retain(|id| !ids.contains(id));
@@ -242,6 +245,9 @@ impl RouterBuilder {
     pub fn build(self) -> Result<Router, RouterErrors> {
         let router = self.validate()?.router(Purpose::OwnEvents);
         warnings::of_router(&router).iter().for_each(SetupWarning::log);
+        for risk in warnings::old_versions(&router) {
+            log!(warn, code = risk.code(), "{risk}");
+        }
         Ok(router)
     }
 
@@ -263,7 +269,9 @@ impl RouterBuilder {
             ..
         } = self.layered();
         for (entry, requirements) in &mut entries {
-            entry.is_once = requirements.iter().any(Requirement::is_once);
+            entry.once = requirements.iter().find_map(Requirement::once_part);
+            entry.transaction_check =
+                requirements.iter().find_map(|requirement| requirement.transaction_check);
             entry.gets_first_tries = entry.batch_size.is_some()
                 && requirements.iter().any(|requirement| requirement.is_for_transaction);
         }
@@ -273,13 +281,16 @@ impl RouterBuilder {
             entry_errors(entry, if is_used { requirements } else { &[] }, &states)
         }));
         errors.extend(duplicate_ids(&entries));
-        errors
-            .extend(ignored.iter().flat_map(|(route, location)| ignored_errors(&entries, route, *location)));
+        errors.extend(
+            ignored
+                .iter()
+                .flat_map(|(route, location)| ignored_errors(&entries, &selection, route, *location)),
+        );
         errors.extend(retries.iter().filter_map(|retry| retry_error(&entries, retry)));
         let (mut entries, requirements): (Vec<_>, Vec<_>) = entries.into_iter().unzip();
         errors.extend(selection.errors(&entries));
         errors.extend(settings.iter().filter_map(|setting| setting.apply(&mut entries).err()));
-        let retired = subscriptions.apply(&mut entries, &mut errors);
+        let retired = subscriptions.apply(&mut entries, &selection, &mut errors);
         if !errors.is_empty() {
             return Err(RouterErrors(errors));
         }
@@ -323,13 +334,16 @@ impl RouterBuilder {
     }
 }
 
-/// Returns an error for each handler of an event that is also ignored.
+/// Returns an error for each handler of an event that is also ignored, unless `discover_only` leaves the handler out.
 fn ignored_errors(
     entries: &[(Entry, Vec<Requirement>)],
+    selection: &Selection,
     route: &EventName,
     location: CodeLocation,
 ) -> Vec<RouterError> {
-    let reads = |entry: &Entry| entry.readable().any(|event| event == *route);
+    let reads = |entry: &Entry| {
+        selection.purpose(entry) != Purpose::Unused && entry.readable().any(|event| event == *route)
+    };
     let error = |entry: &Entry| RouterError::Ignored {
         id: entry.id.to_string(),
         event: route.clone(),
@@ -356,6 +370,10 @@ fn entry_errors(entry: &Entry, requirements: &[Requirement], states: &States) ->
     let mut errors = Vec::new();
     if let Err(reason) = check_id(id) {
         errors.push(RouterError::InvalidId { id: id.to_string(), location: *location, reason });
+    }
+    let once_parts: Vec<_> = requirements.iter().filter_map(Requirement::once_part).collect();
+    if once_parts.len() > 1 && once_parts.contains(&OncePart::Step) {
+        errors.push(RouterError::SeveralSteps { id: id.to_string(), location: *location });
     }
     let missing = requirements.iter().filter(|requirement| !states.meets(requirement));
     errors.extend(missing.map(|requirement| RouterError::MissingState {

@@ -150,6 +150,13 @@ pub enum RouterError {
         /// The name and version of the stored event that both enum variants match.
         event: EventName,
     },
+    /// A handler takes two `Step`s, or a `Step` and `AtMostOnce`.
+    SeveralSteps {
+        /// The id of the handler.
+        id: String,
+        /// Where the handler was registered.
+        location: CodeLocation,
+    },
     /// A rate, `circuit_by` or the size of a batch can't be used.
     InvalidLimit {
         /// The id of the handler.
@@ -183,15 +190,15 @@ impl RouterError {
     }
 }
 
+const SEVERAL_STEPS: &str = "it has another `Step` or `AtMostOnce`; give each call a handler of its own";
+
 impl fmt::Display for RouterError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::DuplicateHandler { id, locations: [first, second] } => {
-                write!(
-                    f,
-                    "handler id {id:?} is used twice, at {first} and at {second}; give each handler and publication its own id"
-                )
-            }
+            Self::DuplicateHandler { id, locations: [first, second] } => write!(
+                f,
+                "handler id {id:?} is used twice, at {first} and at {second}; give each handler and publication its own id"
+            ),
             Self::MissingState { id, location, state } => write!(
                 f,
                 "handler {id:?} ({location}) needs a state of type {state}, but the router has none of exactly this type; add `.state::<{state}>(...)`"
@@ -200,14 +207,12 @@ impl fmt::Display for RouterError {
                 f,
                 "the router was given a second state of type {state} at {location}; wrap one of the two in its own type"
             ),
-            Self::NotLinked { id, location } => write!(
-                f,
-                "handler {id:?}, expected at {location}, is not registered; correct the id, or call `.discover()`, and if its crate isn't linked, add `use that_crate as _;`"
-            ),
+            Self::NotLinked { id, location } => not_linked(f, id, *location),
             Self::NoCalls { id, location } => write!(
                 f,
                 "max_running at {location} lets handler {id:?} run 0 calls; use at least 1, or pause it with `outbox pause`"
             ),
+            Self::SeveralSteps { id, location: at } => unusable(f, "step", id, *at, SEVERAL_STEPS),
             Self::InvalidTimeout { id, location: at, reason } => unusable(f, "time limit", id, *at, reason),
             Self::InvalidLimit { id, location: at, reason } => unusable(f, "limit", id, *at, reason),
             Self::InvalidSchedule { name, location, reason } => {
@@ -254,6 +259,19 @@ impl fmt::Display for RouterError {
             ),
         }
     }
+}
+
+fn not_linked(f: &mut fmt::Formatter<'_>, id: &str, location: CodeLocation) -> fmt::Result {
+    if id.contains('*') {
+        return write!(
+            f,
+            "{id:?} at {location} is a pattern, but `discover_only`, `expect`, `max_running` and `timeout` take exact ids; name each handler"
+        );
+    }
+    write!(
+        f,
+        "handler {id:?}, expected at {location}, is not registered; correct the id, or call `.discover()`, and if its crate isn't linked, add `use that_crate as _;`"
+    )
 }
 
 fn unusable(f: &mut fmt::Formatter<'_>, what: &str, id: &str, at: CodeLocation, reason: &str) -> fmt::Result {

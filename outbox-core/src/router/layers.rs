@@ -2,8 +2,8 @@
 
 use super::RouterError;
 use crate::{
-    event::safe_message,
-    handler::{Call, Cancellable, ErasedHandler, HandlerError, MAX_SOURCES},
+    handler::{Call, Cancellable, ErasedHandler, HandlerError},
+    mask::{MAX_SOURCES, masked_message},
     router::CodeLocation,
     row::ErrorClass,
 };
@@ -123,7 +123,7 @@ impl CallError {
 
 impl fmt::Display for CallError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&safe_message(self.0.source()))
+        f.write_str(&masked_message(self.0.source()))
     }
 }
 

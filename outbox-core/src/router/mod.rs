@@ -5,6 +5,7 @@ mod builder;
 mod circuit;
 #[cfg(feature = "cron")]
 mod cron;
+pub(crate) mod destination_order;
 mod errors;
 mod forgotten;
 mod handler_id;
@@ -37,10 +38,11 @@ pub(crate) use builder::discovered;
 pub(crate) use routes::Routes;
 pub(crate) use selection::{IdPattern, Purpose};
 pub(crate) use subscribers::Subscriber;
+pub(crate) use warnings::of_router as warnings_of;
 
 use crate::{
     event::{EventInfo, EventName},
-    handler::{Call, ErasedHandler, States, call_and_finish},
+    handler::{Call, ErasedHandler, OncePart, States, TransactionCheck, call_and_finish},
     publish::{AnyPublication, PublicationDescriptor},
     raise::Envelope,
     row::{ClaimedRow, HandlerState, RetryPolicy},
@@ -88,7 +90,7 @@ pub(crate) struct Entry {
     is_independent: bool,
     /// Whether `allow_reordering` exempts the handler from order warnings.
     allows_reordering: bool,
-    /// Whether `allow_one_source` and `allow_old_version` exempt the handler from their warnings.
+    /// Whether `allow_one_source` and `allow_old_version` accept their risks for the handler.
     allows_one_source: bool,
     allows_old_version: bool,
     location: CodeLocation,
@@ -109,11 +111,9 @@ pub(crate) struct Entry {
     /// Whether a relay may call the handler directly before it writes deliveries. True for batch handlers with a
     /// transaction, because an abandoned call rolls back.
     pub(crate) gets_first_tries: bool,
-    /// Whether the handler has an `AtMostOnce` argument.
-    pub(crate) is_once: bool,
-    /// The `ask_provider` function, which queries an external service for whether an interrupted handler call took
-    /// effect. If so, the function records the service's response with `AtMostOnce::receipt`.
-    pub(crate) ask: Option<Arc<ErasedHandler>>,
+    /// The part of the handler that mustn't repeat, if it takes `AtMostOnce` or `Step`.
+    pub(crate) once: Option<OncePart>,
+    pub(crate) transaction_check: Option<TransactionCheck>,
     /// Whether a call counts towards the relay's `concurrency`.
     pub(crate) takes_slot: bool,
     /// The publication, or `None` if this entry is a handler.
@@ -141,8 +141,8 @@ impl Entry {
             age_limit: None,
             batch_size: None,
             gets_first_tries: false,
-            is_once: false,
-            ask: None,
+            once: None,
+            transaction_check: None,
             takes_slot: true,
             publication: None,
         }
@@ -232,11 +232,6 @@ impl Router {
             has_discovered: true,
             ..self.clone()
         }
-    }
-
-    #[cfg(feature = "testing")]
-    pub(crate) fn without_recurring(&self) -> Self {
-        Self { recurring: Arc::default(), ..self.clone() }
     }
 
     /// Adds a handler for an event that has no Rust type.

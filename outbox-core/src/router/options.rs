@@ -9,7 +9,7 @@ use super::{
 };
 #[cfg(feature = "tower")]
 use crate::handler::Call;
-use crate::handler::{AtMostOnce, ErasedHandler, FromMessage, HandlerError, MessageContext};
+use crate::handler::MessageContext;
 use std::{sync::Arc, time::Duration};
 #[cfg(feature = "tower")]
 use tower::{BoxError, Layer, Service};
@@ -46,22 +46,22 @@ impl RouterBuilder {
     }
 
     /// Declares that the order between this handler and others doesn't matter, which removes it from the
-    /// [`order_warnings`](super::Router::order_warnings). It doesn't change how events are delivered. `*` in the id stands for any
-    /// characters.
+    /// [`order_warnings`](super::Router::order_warnings). For a publication, it also accepts destinations that don't keep the order.
+    /// It doesn't change how events are delivered. `*` in the id stands for any characters.
     #[track_caller]
     pub fn allow_reordering(self, id: &str) -> Self {
         self.set(id, Kind::AllowReordering)
     }
 
     /// Declares that this handler is meant to get only own events, or only received ones, although other handlers get the same
-    /// event from the other source. It only accepts that [warning](super::SetupWarning). `*` in the id stands for any characters.
+    /// event from the other source. It only accepts that [risk](crate::SetupRisk). `*` in the id stands for any characters.
     #[track_caller]
     pub fn allow_one_source(self, id: &str) -> Self {
         self.set(id, Kind::AllowOneSource)
     }
 
     /// Declares that this handler isn't meant to get a newer version of its event, which other handlers read. It only accepts that
-    /// [warning](super::SetupWarning). `*` in the id stands for any characters.
+    /// [risk](crate::SetupRisk). `*` in the id stands for any characters.
     #[track_caller]
     pub fn allow_old_version(self, id: &str) -> Self {
         self.set(id, Kind::AllowOldVersion)
@@ -168,34 +168,6 @@ impl RouterBuilder {
         self.set(id, Kind::AgeLimit(AgeLimit { limit, age }))
     }
 
-    /// Gives a handler with [`AtMostOnce`] a function that queries the external provider for the outcome of a call.
-    /// After a call without a result, the next attempt runs it first, with the handler's timeout.
-    ///
-    /// | it returns | the relay |
-    /// | --- | --- |
-    /// | `Ok(Some(receipt))` | stores the receipt, and counts the handler as done without a call |
-    /// | `Ok(None)`: nothing has happened, and nothing will | calls the handler |
-    /// | an `uncertain` or `terminal` error | makes the event `uncertain` |
-    /// | another error | asks again later |
-    #[track_caller]
-    pub fn ask_provider<F, Fut>(self, id: &str, ask: F) -> Self
-    where
-        F: Fn(MessageContext) -> Fut + Send + Sync + 'static,
-        Fut: Future<Output = Result<Option<String>, HandlerError>> + Send + 'static,
-    {
-        let ask: Arc<ErasedHandler> = Arc::new(move |call| {
-            let once = AtMostOnce::from_message(call)?;
-            let answer = ask(call.context().clone());
-            Ok(Box::pin(async move {
-                if let Some(receipt) = answer.await? {
-                    once.receipt(&receipt);
-                }
-                Ok(())
-            }))
-        });
-        self.set(id, Kind::Ask(ask))
-    }
-
     #[track_caller]
     pub(super) fn set(mut self, id: &str, kind: Kind) -> Self {
         self.settings.push(Setting { id: id.to_owned(), location: CodeLocation::caller(), kind });
@@ -234,7 +206,7 @@ impl RouterBuilder {
     /// | --- | --- |
     /// | the handler's own, directly or as a source | the handler's class ([`CallError`](super::CallError)) |
     /// | tower's `Elapsed`, directly or as a source | `timeout` |
-    /// | an `anyhow::Error` that was made from a [`HandlerError`] | that error's class |
+    /// | an `anyhow::Error` that was made from a [`HandlerError`](crate::HandlerError) | that error's class |
     /// | any other | `transient` |
     ///
     /// A layer can call the handler several times for one message, as tower's `RetryLayer` does. Each call gets new

@@ -82,7 +82,10 @@ fn event_types_by_destination(entry: &Entry) -> BTreeMap<String, BTreeSet<String
     destinations
 }
 
-fn ordered_event_types(entry: &Entry, includes: &dyn Fn(&str) -> bool) -> [BTreeSet<&'static str>; 2] {
+pub(super) fn ordered_event_types(
+    entry: &Entry,
+    includes: &dyn Fn(&str) -> bool,
+) -> [BTreeSet<&'static str>; 2] {
     [OrderingPolicy::Aggregate, OrderingPolicy::Key].map(|ordering| {
         let events = entry.events.iter().filter(|event| event.ordering == ordering);
         events.map(|event| event.event_type).filter(|event| includes(event)).collect()

@@ -12,6 +12,8 @@ pub(crate) const TOMBSTONE_HEADER: &str = "outbox-tombstone";
 const NO_PAYLOAD: &str = "null";
 
 /// Decodes a payload with `read`. A CloudEvent without data also fits a struct whose fields are all optional.
+///
+/// Debezium's outbox router sends JSON inside a JSON string. An event can be a string too, so only its type shows which is meant.
 pub(super) fn decode<E>(
     envelope: &Envelope,
     read: impl Fn(u16, &str) -> Result<E, DecodeError>,
@@ -19,6 +21,11 @@ pub(super) fn decode<E>(
     let mut result = read(envelope.event_version, &envelope.payload);
     if result.is_err() && is_cloud_event_without_data(envelope) {
         result = read(envelope.event_version, "{}");
+    } else if result.is_err()
+        && let Ok(inner) = serde_json::from_str::<String>(&envelope.payload)
+        && inner.trim_start().starts_with(['{', '['])
+    {
+        result = read(envelope.event_version, &inner);
     }
     result.map_err(|error| explained(envelope, error))
 }

@@ -4,6 +4,7 @@ use crate::{
     event::{EventError, EventInfo, MessageId},
     panics::catch_panic,
     raise::Envelope,
+    risk::SetupRisk,
 };
 use chrono::{DateTime, Utc};
 use std::{fmt, sync::Arc, time::Duration};
@@ -27,6 +28,12 @@ pub(crate) trait Timetable: Send + Sync {
     /// Whether the zone has ever changed its offset, unlike UTC.
     fn has_rules(&self) -> bool;
 
+    /// Whether two occurrences can be less than an hour apart.
+    fn is_frequent(&self) -> bool;
+
+    /// Describes each part of the expression that other schedulers read differently, with the spelling to use instead.
+    fn ambiguities(&self) -> Vec<String>;
+
     /// Logs the schedule in words with its next time, and warns if other schedulers would read it differently.
     fn log(&self, schedule: &str, now: DateTime<Utc>);
 }
@@ -39,6 +46,8 @@ pub(crate) struct Recurring {
     pub(crate) give_up_after: Option<Duration>,
     /// Whether an occurrence is stored while the one before it is unfinished.
     pub(crate) may_overlap: bool,
+    /// Whether missed occurrences are made up, if the application has chosen.
+    pub(super) makes_up: Option<bool>,
     pub(super) build: Box<Build>,
 }
 
@@ -49,6 +58,18 @@ pub(crate) fn occurrence_id(schedule: &str, at: DateTime<Utc>) -> MessageId {
 }
 
 impl Recurring {
+    /// Whether occurrences that no relay has stored in time are stored later.
+    pub(crate) fn makes_up(&self) -> bool {
+        self.makes_up.unwrap_or_else(|| self.may_overlap && !self.timetable.is_frequent())
+    }
+
+    pub(crate) fn risks(&self) -> impl Iterator<Item = SetupRisk> {
+        self.timetable
+            .ambiguities()
+            .into_iter()
+            .map(|text| SetupRisk::new("cron-ambiguous", &self.name, text))
+    }
+
     pub(crate) fn message_id(&self, at: DateTime<Utc>) -> MessageId {
         occurrence_id(&self.name, at)
     }

@@ -3,7 +3,7 @@
 use super::{CodeLocation, Entry, RouterError, age_limit::AgeLimit};
 use crate::{
     event::matches,
-    handler::{ErasedHandler, MessageContext},
+    handler::MessageContext,
     store::{Rate, suggestion},
 };
 use std::{fmt, sync::Arc, time::Duration};
@@ -35,7 +35,6 @@ pub(super) enum Kind {
     CircuitBy(Arc<TenantOf>),
     WithoutSlot,
     AgeLimit(AgeLimit),
-    Ask(Arc<ErasedHandler>),
 }
 
 impl Setting {
@@ -80,7 +79,6 @@ impl Setting {
             Kind::CircuitBy(tenant_of) => entry.tenant_of = Some(tenant_of.clone()),
             Kind::WithoutSlot => entry.takes_slot = false,
             Kind::AgeLimit(age_limit) => entry.age_limit = Some(*age_limit),
-            Kind::Ask(ask) => entry.ask = Some(ask.clone()),
         }
         Ok(())
     }
@@ -118,9 +116,6 @@ impl Setting {
                     "a rate needs at least 1 call in 1 ms to 24 h, and this one has {calls} in {per:?}"
                 ))
             }
-            Kind::Ask(_) if !entry.is_once => bad_limit(
-                "`ask_provider` is for a handler with the argument `AtMostOnce`; add that".to_owned(),
-            ),
             _ => return Ok(()),
         })
     }
@@ -156,7 +151,6 @@ impl fmt::Debug for Kind {
             Self::CircuitBy(_) => "circuit_by",
             Self::WithoutSlot => "without_slot",
             Self::AgeLimit(_) => "fail_at_most",
-            Self::Ask(_) => "ask_provider",
         })
     }
 }

@@ -53,6 +53,11 @@ impl Router {
         self.of_build().any(|entry| *entry.id == *id)
     }
 
+    /// Returns the ids in the source code of the handlers that any process of this build runs on these tables.
+    pub(crate) fn names_in_build(&self) -> impl Iterator<Item = &str> {
+        self.of_build().map(Entry::name)
+    }
+
     /// Returns the handlers of this process, and then those of the others.
     pub(super) fn of_build(&self) -> impl Iterator<Item = &Entry> + Clone {
         self.entries.iter().chain(&*self.elsewhere)

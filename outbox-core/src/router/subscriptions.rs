@@ -1,6 +1,11 @@
 //! Renamed and retired handlers.
 
-use super::{CodeLocation, Entry, RouterError, handler_id::check_id, settings::unknown_handler};
+use super::{
+    CodeLocation, Entry, RouterError,
+    handler_id::check_id,
+    selection::{Purpose, Selection},
+    settings::unknown_handler,
+};
 use std::collections::BTreeSet;
 
 /// The builder's `formerly` and `retired` declarations, with their source locations.
@@ -13,7 +18,12 @@ pub(super) struct Subscriptions {
 
 impl Subscriptions {
     /// Gives renamed handlers their stored ids, and returns the retired ids. Invalid declarations are added to `errors`.
-    pub(super) fn apply(self, entries: &mut [Entry], errors: &mut Vec<RouterError>) -> BTreeSet<String> {
+    pub(super) fn apply(
+        self,
+        entries: &mut [Entry],
+        selection: &Selection,
+        errors: &mut Vec<RouterError>,
+    ) -> BTreeSet<String> {
         let unusable = |id: &str, location, entries: &[Entry]| {
             if let Err(reason) = check_id(id) {
                 return Some(RouterError::InvalidId { id: id.to_owned(), location, reason });
@@ -35,7 +45,9 @@ impl Subscriptions {
         for (id, location) in &self.retired {
             // A handler that ran under its new id before `formerly` was added has to be retired under that id.
             let is_new_id = entries.iter().any(|entry| entry.name.as_deref() == Some(id));
-            if !is_new_id {
+            let is_left_out =
+                entries.iter().any(|entry| *entry.id == **id && selection.purpose(entry) == Purpose::Unused);
+            if !is_new_id && !is_left_out {
                 errors.extend(unusable(id, *location, entries));
             }
         }

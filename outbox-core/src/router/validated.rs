@@ -4,11 +4,12 @@ use super::{
     Entry, Router, Routes,
     recurring::Recurring,
     selection::{Purpose, Selection},
-    warnings::{self, SetupWarning},
+    warnings,
 };
 use crate::{
     event::EventName,
     handler::{Requirement, States},
+    risk::SetupRisk,
     row::RetryPolicy,
 };
 use std::{
@@ -69,11 +70,11 @@ impl Validated {
         }
     }
 
-    /// Returns the warnings about the two routers of a process.
-    pub(crate) fn warnings(&self, own: &Router, received: &Router) -> Vec<SetupWarning> {
+    /// Returns the risks in the two routers of a process.
+    pub(crate) fn risks(&self, own: &Router, received: &Router) -> Vec<SetupRisk> {
         [
-            warnings::of_router(own),
-            warnings::of_router(received),
+            warnings::old_versions(own),
+            warnings::old_versions(received),
             warnings::two_sources(own, received, &self.selection),
         ]
         .concat()

@@ -1,9 +1,10 @@
-//! Finds set-ups that work as written, but probably keep events from a handler or reorder them.
+//! Finds set-ups that work as written, but keep events from a handler, which is a risk, or probably hold them up or reorder them.
 
 use super::{Entry, Router, selection::Selection};
 use crate::{
     event::{EventDescriptor, EventName, registered_events},
     origin::log,
+    risk::SetupRisk,
 };
 use std::{collections::BTreeSet, fmt};
 
@@ -40,13 +41,17 @@ impl fmt::Display for SetupWarning {
     }
 }
 
-pub(super) fn of_router(router: &Router) -> Vec<SetupWarning> {
+pub(crate) fn of_router(router: &Router) -> Vec<SetupWarning> {
     let read: BTreeSet<_> = router.of_build().flat_map(Entry::readable).collect();
     let claimed = &read | &*router.ignored;
     let unread = registered_events().into_iter().filter_map(|event| unread_version(event, &claimed));
-    let old = router.of_build().filter_map(|entry| old_version(entry, router, &read));
     let order = router.order_warnings().into_iter().map(|text| SetupWarning::new("reordering", text));
-    unread.chain(old).chain(order).collect()
+    unread.chain(order).collect()
+}
+
+pub(super) fn old_versions(router: &Router) -> Vec<SetupRisk> {
+    let read: BTreeSet<_> = router.of_build().flat_map(Entry::readable).collect();
+    router.of_build().filter_map(|entry| old_version(entry, router, &read)).collect()
 }
 
 fn next_version<'a>(events: &'a BTreeSet<EventName>, event: &EventName) -> Option<&'a EventName> {
@@ -65,7 +70,7 @@ fn unread_version(descriptor: &EventDescriptor, claimed: &BTreeSet<EventName>) -
 }
 
 /// Reports a handler that has kept an old type of its event, while another handler finishes the new version.
-fn old_version(entry: &Entry, router: &Router, read: &BTreeSet<EventName>) -> Option<SetupWarning> {
+fn old_version(entry: &Entry, router: &Router, read: &BTreeSet<EventName>) -> Option<SetupRisk> {
     let own: BTreeSet<_> = entry.readable().filter(|_| !entry.allows_old_version).collect();
     let missed = own
         .iter()
@@ -77,12 +82,12 @@ fn old_version(entry: &Entry, router: &Router, read: &BTreeSet<EventName>) -> Op
         "{id} ({location}) takes an older type of {missed}, so it doesn't get the events of that version, which {readers} handles. \
          Give it the newest type. If it must not get them, add `.allow_old_version({id:?})` to the router"
     );
-    Some(SetupWarning::new("old-version", text))
+    Some(SetupRisk::new("old-version", id, text))
 }
 
 /// Reports events with handlers for both sources. Usually an event has one source, and one of the handlers is never called.
-pub(super) fn two_sources(own: &Router, received: &Router, selection: &Selection) -> Vec<SetupWarning> {
-    let warning = |event: &str| {
+pub(super) fn two_sources(own: &Router, received: &Router, selection: &Selection) -> Vec<SetupRisk> {
+    let risk = |event: &str| {
         let reads =
             |entry: &&Entry| !entry.allows_one_source && entry.readable().any(|read| read.name == event);
         let receiving: Vec<_> = received.of_build().filter(reads).collect();
@@ -100,11 +105,11 @@ pub(super) fn two_sources(own: &Router, received: &Router, selection: &Selection
             names(receiving),
             names(local)
         );
-        Some(SetupWarning::new("two-sources", text))
+        Some(SetupRisk::new("two-sources", event, text))
     };
     let events: BTreeSet<_> =
         received.of_build().flat_map(|entry| &entry.events).map(|event| event.event_type).collect();
-    events.into_iter().filter_map(warning).collect()
+    events.into_iter().filter_map(risk).collect()
 }
 
 fn names<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> String {

@@ -220,6 +220,11 @@ pub struct ClaimedRow {
 }
 
 impl ClaimedRow {
+    /// Whether the event's `give_up_after` was over when it was claimed.
+    pub(crate) fn is_too_late(&self) -> bool {
+        self.time_left == Some(Duration::ZERO)
+    }
+
     /// When the event first became due: when it was raised, or the time for which it was scheduled. Retries, replays and
     /// brokers don't change it.
     pub fn due_at(&self) -> DateTime<Utc> {

@@ -251,8 +251,9 @@ pub fn decide(row: &ClaimedRow, reports: &[HandlerReport], policy: &RetryPolicy,
     let requested = failures().filter(counts).filter_map(|failure| failure.retry_after).max();
     let waits = failures().any(|failure| failure.class.uses_no_attempt());
     let is_unhandled = is_unhandled(&outcome.progress, reports);
-    // Cap the delay at the event's expiry, so that it is given up on time.
-    let cap_at_expiry = |delay: Duration| row.time_left.map_or(delay, |left| left.min(delay));
+    // Cap the delay at the event's expiry, so that it is given up on time. A row that runs after that finishes a step.
+    let time_left = row.time_left.filter(|_| !row.is_too_late());
+    let cap_at_expiry = |delay: Duration| time_left.map_or(delay, |left| left.min(delay));
     let all_done = outcome.progress.values().all(|state| *state != HandlerState::Refused);
 
     if is_retryable || is_unhandled {

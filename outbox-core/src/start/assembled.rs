@@ -8,15 +8,15 @@ use crate::{
     origin::log,
     relay::{Relay, RelayError, RelayHandle, Task, spawn_all},
     risk::{SetupRisk, SetupRisks},
-    router::SetupWarning,
-    store::{LOCK_TIMEOUT, OutboxStore, StoreError, with_time_limit},
+    router::{Router, SetupWarning, destination_order::order_risks},
+    store::{LOCK_TIMEOUT, OutboxStore, StoreError, suggestion, with_time_limit},
 };
 #[cfg(feature = "testing")]
 use crate::{
     relay::run_all,
     testing::{Inspect, TestRelay},
 };
-use std::{fmt, future::pending};
+use std::{fmt, future::pending, sync::Arc};
 
 /// The relay, the consumers and the monitors of a process.
 pub struct Assembled<S> {
@@ -68,6 +68,24 @@ impl<S: OutboxStore + OutboxOperator> Assembled<S> {
         self
     }
 
+    /// Whether a handler or publication with this id gets the service's own events. The registry is read only if this build lacks
+    /// the id, because another program on the same tables can have it. The borrow is exclusive because this type isn't `Sync`.
+    ///
+    /// # Errors
+    ///
+    /// The store's error.
+    pub async fn has_handler(&mut self, id: &str) -> Result<bool, StoreError> {
+        if self.relay.router().names_in_build().any(|name| name == id) {
+            return Ok(true);
+        }
+        Ok(with_time_limit(LOCK_TIMEOUT, self.relay.store().control(None)).await?.has_subscriber(id))
+    }
+
+    /// Returns the most similar id among the handlers of the service's own events, for suggestions in error messages.
+    pub fn nearest_handler(&self, id: &str) -> Option<&str> {
+        suggestion(id, self.relay.router().names_in_build())
+    }
+
     /// Whether this process runs a consumer.
     pub fn runs_consumers(&self) -> bool {
         !self.consumers.is_empty()
@@ -85,6 +103,17 @@ impl<S: OutboxStore + OutboxOperator> Assembled<S> {
         F: Future<Output = Result<Vec<SetupRisk>, StoreError>> + Send + 'static,
     {
         self.risks.add_check(what, move || Box::pin(check()));
+    }
+
+    /// Adds the check that the destinations of these routers' publications keep the order of events.
+    pub(super) fn add_order_check(&mut self, routers: [&Router; 2]) {
+        let publications: Arc<[_]> = routers.into_iter().flat_map(Router::ordered_publications).collect();
+        if !publications.is_empty() {
+            self.add_risk_check("the publications", move || {
+                let publications = publications.clone();
+                async move { Ok(order_risks(&publications).await) }
+            });
+        }
     }
 
     /// Runs the checks for risks. One that fails or times out is logged, and [`spawn`](Self::spawn) repeats it.

@@ -88,7 +88,7 @@ macro_rules! __start_options_methods {
             self.consume_with(source, ids, |consumer| consumer)
         }
 
-        /// As [`consume`](Self::consume), with a function that configures the consumer: `|consumer| consumer.keep_unhandled()`.
+        /// As [`consume`](Self::consume), with a function that configures the consumer: `|consumer| consumer.ignore_events(["billing.*"])`.
         #[track_caller]
         pub fn consume_with<C: $crate::consume::Source>(
             mut self,
@@ -120,7 +120,7 @@ macro_rules! __start_options_methods {
             self
         }
 
-        /// Declares that no other [shard](Self::shard) reads the subscriptions of these options. It only accepts that warning.
+        /// Declares that no other [shard](Self::shard) reads the subscriptions of these options. It only accepts that risk.
         pub fn allow_consumers_on_shard(mut self) -> Self {
             self.startup.has_own_subscriptions = true;
             self

@@ -11,15 +11,16 @@ mod risk_watch;
 pub use assembled::Assembled;
 
 use crate::{
-    consume::{Consumer, ConsumerError, InboundStore, Source},
+    consume::{Build, Consumer, ConsumerError, InboundStore, Source},
     event::EventName,
     observe::{Monitor, Observed, Observers},
     operate::{OutboxOperator, archive::Archive},
     origin::Origin,
     relay::{ConfigError, Relay, RelayConfig, Task},
-    risk::AcceptedRisks,
+    risk::{AcceptedRisks, SetupRisk},
     router::{
-        CodeLocation, IdPattern, Purpose, Router, RouterBuilder, RouterError, RouterErrors, SetupWarning,
+        CodeLocation, IdPattern, Purpose, Router, RouterBuilder, RouterError, RouterErrors,
+        recurring::Recurring, warnings_of,
     },
 };
 use risk_watch::RiskWatch;
@@ -29,7 +30,7 @@ type RelayFn<S> = Box<dyn FnOnce(Relay<S>) -> Relay<S> + Send>;
 type MonitorFn<S> = Box<dyn Fn(Monitor<S>) -> Monitor<S> + Send>;
 type RouterFn<S, C> =
     Box<dyn FnOnce(RouterBuilder, &Stores<S, C>) -> Result<RouterBuilder, RouterError> + Send>;
-type ConsumerFn<S> = Box<dyn FnOnce(Relay<S>, Vec<EventName>) -> Task<ConsumerError> + Send>;
+type ConsumerFn<S> = Box<dyn FnOnce(Relay<S>, Vec<EventName>, Build) -> Task<ConsumerError> + Send>;
 
 /// The options of a process. `S` is the store, and `C` is the connection from which states are built.
 #[expect(clippy::struct_excessive_bools, reason = "they are options that don't depend on each other")]
@@ -65,6 +66,8 @@ pub struct Startup<S, C> {
     monitor_steps: Vec<MonitorFn<S>>,
     /// Each consumer with the ids of its handlers.
     consumers: Vec<(Vec<IdPattern>, ConsumerFn<S>)>,
+    /// The names of the consumers' subscriptions.
+    subscriptions: Vec<String>,
 }
 
 /// The stores on which a process runs.
@@ -101,6 +104,7 @@ impl<S, C> Default for Startup<S, C> {
             observers: Observers::default(),
             monitor_steps: Vec::new(),
             consumers: Vec::new(),
+            subscriptions: Vec::new(),
         }
     }
 }
@@ -159,7 +163,10 @@ impl<S: InboundStore + Clone + OutboxOperator, C: Clone> Startup<S, C> {
         ids: impl IntoIterator<Item = impl Into<String>>,
         configure: impl FnOnce(Consumer<B, S>) -> Consumer<B, S> + Send + 'static,
     ) {
-        let create = |relay, elsewhere| configure(Consumer::with_relay(source, relay, elsewhere)).into_task();
+        self.subscriptions.push(source.name().to_owned());
+        let create = |relay, elsewhere: Vec<_>, build| {
+            configure(Consumer::with_relay(source, relay, &elsewhere).in_build(build)).into_task()
+        };
         self.consumers.push((IdPattern::all_of(ids), Box::new(create)));
     }
 
@@ -251,8 +258,11 @@ impl<S: InboundStore + Clone + OutboxOperator, C: Clone> Startup<S, C> {
         let elsewhere = validated.events(Purpose::ReceivedElsewhere);
         let is_chosen = |(ids, _): &(Vec<IdPattern>, _)| runs_all || has_handler(&received, ids);
         let consumers = consumers.into_iter().filter(is_chosen);
+        let build = Build { subscriptions: self.subscriptions, accepted_risks: self.accepted_risks.clone() };
         let consumers: Vec<_> = consumers
-            .map(|(_, create)| create(relay_on(&stores.received, &received), elsewhere.clone()))
+            .map(|(_, create)| {
+                create(relay_on(&stores.received, &received), elsewhere.clone(), build.clone())
+            })
             .collect();
         // A process that only consumes needs no relay for its own events.
         let has_work = !own.routes().is_empty() || !own.recurring().is_empty();
@@ -262,33 +272,37 @@ impl<S: InboundStore + Clone + OutboxOperator, C: Clone> Startup<S, C> {
         let watched = watched.into_iter().flatten().filter(|_| !monitor_steps.is_empty());
         let monitor_of =
             |store: &S| monitor_steps.iter().fold(Monitor::new(store.clone()), |monitor, step| step(monitor));
-        let mut warnings = validated.warnings(&own, &received);
-        warnings.extend(
+        let mut risks = RiskWatch::new(AcceptedRisks::with_environment(&self.accepted_risks));
+        risks.of_program = validated.risks(&own, &received);
+        risks.of_program.extend(
             self.shard
                 .filter(|_| !consumers.is_empty() && !self.has_own_subscriptions)
                 .as_deref()
                 .map(consumer_on_shard),
         );
-        Ok(Assembled {
-            warnings,
-            risks: RiskWatch::new(AcceptedRisks::with_environment(&self.accepted_risks)),
+        risks.of_program.extend(own.recurring().iter().flat_map(Recurring::risks));
+        let mut assembled = Assembled {
+            warnings: [warnings_of(&own), warnings_of(&received)].concat(),
+            risks,
             monitors: watched.map(monitor_of).collect(),
             relay: relay_steps.into_iter().fold(relay_on(&stores.own, &own), |relay, step| step(relay)),
             runs_relay,
             relay_of_consumers: relay_on(&stores.received, &received),
             consumers,
             background: Vec::new(),
-        })
+        };
+        assembled.add_order_check([&own, &received]);
+        Ok(assembled)
     }
 }
 
-fn consumer_on_shard(shard: &str) -> SetupWarning {
+fn consumer_on_shard(shard: &str) -> SetupRisk {
     let text = format!(
         "a consumer stores its events in the shard {shard}. If another shard reads the same Kafka group, queue or subscription, \
          events are reordered and effects of `Tx` repeat. Give each shard a topic or queue of its own, and then add \
          `.allow_consumers_on_shard()` to the options"
     );
-    SetupWarning::new("consumer-on-shard", text)
+    SetupRisk::new("consumer-on-shard", shard, text)
 }
 
 fn has_handler(router: &Router, ids: &[IdPattern]) -> bool {

@@ -1,9 +1,15 @@
 //! The state of a backfill's run, as operators see it and as a store keeps it.
 
-use crate::event::MessageId;
+use crate::{event::MessageId, raise::ReceiverIds};
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
 use std::fmt;
+
+/// A run may see this share of the counted rows fewer, because rows are deleted while it runs.
+const TOLERATED_UNSEEN_PERCENT: u64 = 5;
+
+/// The number of unseen rows that is tolerated in a small table too.
+const TOLERATED_UNSEEN_ROWS: u64 = 10;
 
 /// The latest run of a backfill, which stores events for the rows that already exist in an application's table.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -38,9 +44,43 @@ pub struct BackfillRun {
     pub left_out_rows: Vec<LeftOutRow>,
     /// What keeps the run from storing its next page.
     pub wait: Option<BackfillWait>,
+    /// What a build needs in order to work on the run. If it is `None`, the first build that stores a page sets it.
+    #[doc(hidden)]
+    pub definition: Option<BackfillDefinition>,
     /// The position in the table, in a format that belongs to the store.
     #[doc(hidden)]
     pub cursor: serde_json::Value,
+}
+
+/// The properties of a backfill that must stay the same during a run.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackfillDefinition {
+    /// The number that the application has given its function, or 0.
+    pub revision: u32,
+    /// The name of the table.
+    pub table: String,
+    /// The receivers, or `None` for all handlers.
+    pub receivers: Option<ReceiverIds>,
+}
+
+/// The numbers of a run's stored events that their handlers haven't finished.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BackfillBacklog {
+    /// The events that are due, are claimed, or wait for a paused or unavailable handler.
+    pub waiting: u64,
+    /// The error of a paused or unavailable handler.
+    pub waiting_error: Option<String>,
+    /// The events that have failed and are retried, or are behind such an event.
+    pub retried: u64,
+    /// The events that are scheduled for later.
+    pub scheduled: u64,
+    /// The events behind a dead letter.
+    pub blocked: u64,
+    /// The dead letters that are neither skipped nor successfully replayed.
+    pub dead: u64,
+    /// The error of one of the dead letters.
+    pub dead_error: Option<String>,
 }
 
 /// Whether a [`BackfillRun`] has ended, and how.
@@ -50,6 +90,7 @@ pub struct BackfillRun {
 pub enum BackfillState {
     /// Rows remain to be read.
     #[default]
+    #[serde(alias = "running-restricted")]
     Running,
     /// All rows were read. The events of the last pages may still wait for their handlers.
     Finished,
@@ -77,14 +118,31 @@ pub struct BackfillWait {
     pub since: DateTime<Utc>,
     /// Whether the run only waits until handlers have finished its earlier pages.
     pub is_for_handlers: bool,
+    /// Whether the run waits because most events of a page are dead letters.
+    #[serde(default)]
+    pub is_for_dead_letters: bool,
 }
 
 impl BackfillRun {
     /// Creates a run that has read no row yet. For stores.
     #[doc(hidden)]
-    pub fn new(name: &str, by: &str, at: DateTime<Utc>) -> Self {
+    pub fn new(name: &str, definition: Option<BackfillDefinition>, by: &str, at: DateTime<Utc>) -> Self {
         let (name, started_by) = (name.to_owned(), by.to_owned());
-        Self { name, started_by, started_at: at, updated_at: at, ..Self::default() }
+        Self { name, started_by, started_at: at, updated_at: at, definition, ..Self::default() }
+    }
+
+    /// Returns the JSON that a store keeps.
+    ///
+    /// An unfinished run with receivers or a revision has the state `running-restricted`. A build that would ignore those can't read
+    /// that state, and so leaves the run alone.
+    #[doc(hidden)]
+    pub fn to_stored(&self) -> String {
+        let mut stored = serde_json::json!(self);
+        let is_restricted = |own: &BackfillDefinition| own.revision != 0 || own.receivers.is_some();
+        if self.is_running() && self.definition.as_ref().is_some_and(is_restricted) {
+            stored["state"] = "running-restricted".into();
+        }
+        stored.to_string()
     }
 
     /// Whether rows remain to be read.
@@ -92,12 +150,29 @@ impl BackfillRun {
         self.state == BackfillState::Running
     }
 
-    /// Returns the progress from 0 to 100, or `None` if the number of rows is unknown. Only a finished run has 100.
+    /// Returns the progress from 0 to 100, or `None` if the number of rows is unknown. Only a finished run without
+    /// [unseen rows](Self::unseen_rows) has 100.
     pub fn percent(&self) -> Option<u64> {
-        if self.state == BackfillState::Finished {
+        if self.state == BackfillState::Finished && self.unseen_rows().is_none() {
             return Some(100);
         }
         Some(((self.rows + self.left_out) * 100 / self.total_rows?.max(1)).min(99))
+    }
+
+    /// Returns how many fewer rows a finished run has seen than it counted at its start, if that is more than 5 % and more than ten.
+    pub fn unseen_rows(&self) -> Option<u64> {
+        let total = self.total_rows.filter(|_| self.state == BackfillState::Finished)?;
+        let tolerated = TOLERATED_UNSEEN_ROWS.max(total * TOLERATED_UNSEEN_PERCENT / 100);
+        total.checked_sub(self.rows + self.left_out).filter(|unseen| *unseen > tolerated)
+    }
+
+    /// Describes the [unseen rows](Self::unseen_rows). `None` if there are none.
+    pub fn describe_unseen(&self) -> Option<String> {
+        let seen = self.rows + self.left_out;
+        let total = seen + self.unseen_rows()?;
+        Some(format!(
+            "it saw only {seen} of the {total} rows that it counted at its start; the others were deleted meanwhile, or were missed"
+        ))
     }
 
     /// Describes the rows that were left out, with the first of them. `None` if there are none.
@@ -122,7 +197,15 @@ impl BackfillWait {
     /// Creates a wait. For stores.
     #[doc(hidden)]
     pub fn new(reason: String, since: DateTime<Utc>, is_for_handlers: bool) -> Self {
-        Self { reason, since, is_for_handlers }
+        Self { reason, since, is_for_handlers, is_for_dead_letters: false }
+    }
+}
+
+impl fmt::Display for BackfillDefinition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { revision, table, receivers } = self;
+        let receivers = receivers.as_ref().map_or_else(|| "all handlers".to_owned(), ToString::to_string);
+        write!(f, "revision {revision} of the table {table} for {receivers}")
     }
 }
 

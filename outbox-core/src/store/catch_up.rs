@@ -1,22 +1,30 @@
 //! Pure logic of catch-ups: chooses the past events that a handler receives.
 //!
-//! A catch-up scans the outbox in id order, one step at a time, until it reaches the end. If the handler receives a new
-//! event meanwhile, the scan reaches that event later and repeats it. So the last event that the handler receives for
-//! each key is the newest. That holds only if
+//! A catch-up scans the outbox in id order, one step at a time, until it reaches the end. Meanwhile, relays hold
+//! the new events and the waiting deliveries of its keys. The scan reaches those events later, and replaces their deliveries. So
+//! the handler gets each key in order, and ends on its newest event. That holds only if
 //!
+//! * the job is stored, and relays know of it, before any delivery is added. So the first step only stores the job;
 //! * no row of the key is claimed while its deliveries are added. A key with a claimed row is deferred to the next round;
 //! * no later event is purged meanwhile. So no events are purged while a job is stored;
 //! * the catch-up ends. So each step stores the job with its deliveries, and any relay can continue it.
 
-pub use super::job::{Job, Omission};
-use super::{Control, RegisteredHandler};
+use super::{Control, Pause, RegisteredHandler, coverage::Coverage, repeats::Had};
+pub use super::{
+    job::{Job, Omission},
+    repeats::Repeats,
+};
 use crate::{
     event::{EventName, MessageId},
+    raise::ReceiverIds,
     row::{ErrorClass, HandlerState, Progress, RowId},
     tuning::MAX_CHUNK_ROWS,
 };
-use chrono::{DateTime, SecondsFormat, TimeDelta, Utc};
-use std::collections::{BTreeMap, BTreeSet};
+use chrono::{DateTime, Utc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 /// Maximum number of event ids that a catch-up reports for the events that it omitted.
 const MAX_LISTED_OMISSIONS: usize = 100;
@@ -50,6 +58,13 @@ impl Past {
             _ => Self::Dispatched,
         }
     }
+
+    /// Refines the state of a delivery by its progress. If the handler's transaction has committed, only the mark is missing.
+    #[must_use]
+    pub fn of_delivery(self, progress: &Progress) -> Self {
+        let is_done = progress.values().any(|state| *state == HandlerState::Done);
+        if is_done && matches!(self, Self::Open | Self::TooLate) { Self::Dispatched } else { self }
+    }
 }
 
 /// A message's original row and the state of its latest replay, as read by a catch-up.
@@ -69,8 +84,13 @@ pub struct PastRow {
     pub state: Past,
     /// Whether the newest row of the message is an unresolved dead letter.
     pub is_dead_letter: bool,
+    /// Whether the event was received and finished without a handler. If a catch-up chooses such a row, the store records the handler
+    /// as done in its progress.
+    pub is_unhandled: bool,
     /// Whether the row matches the job's header filter. True if the job has no filter.
     pub has_header: bool,
+    /// The only handlers that get the event, if its backfill has named them.
+    pub receivers: Option<ReceiverIds>,
     /// The per-handler progress stored in the newest row of the message.
     pub progress: Progress,
 }
@@ -88,45 +108,19 @@ pub enum Reached {
     TakenOver,
 }
 
-/// The events of a catch-up that were finished after its handler was subscribed, so that it has probably handled them.
-/// Events for which the handler still has an open delivery don't count, because the catch-up replaces that delivery.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Repeats {
-    /// The number of these events.
-    pub count: u64,
-    /// The `until` with which a catch-up leaves them out. A key can then end on an old event.
-    pub until: Option<DateTime<Utc>>,
-    /// The number of further events for which it isn't recorded when the handler was subscribed.
-    pub unknown: u64,
-    /// When the newest event was finished that the handler wasn't subscribed to.
-    newest_missed: Option<DateTime<Utc>>,
-}
-
-impl Repeats {
-    /// Explains the repeats to an operator. `parameter` is the tool's name for `until`.
-    pub fn describe(&self, parameter: &str) -> String {
-        let unknown = match self.unknown {
-            0 => String::new(),
-            count => format!(" For {count} of them, it isn't recorded when the handler was subscribed."),
-        };
-        let Some(until) = self.until else {
-            return format!(
-                "None of them is known to have reached the handler since it was subscribed.{unknown}"
-            );
-        };
-        let gap = if self.newest_missed > self.until {
-            " That also leaves out events to which it was subscribed later; catch up with each `--event` separately."
-        } else {
-            ""
-        };
-        format!(
-            "{} of them finished after the handler was subscribed, so expect repeats; `{parameter} {}` leaves those out.{gap} \
-             A key can then end on an old event, which suits a counter, but not a handler that overwrites.{unknown}",
-            self.count,
-            until.to_rfc3339_opts(SecondsFormat::Micros, true)
-        )
-    }
+/// What a step has found out about an ordering key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum KeyNote {
+    /// An event of the key is chosen.
+    Chosen,
+    /// An event of the key is chosen, and its delivery comes after waiting ones that the job doesn't move.
+    ChosenBehindWaiting,
+    /// An event of the key isn't chosen, and the handler has had it or is about to get it.
+    Had,
+    /// An unfinished event of the key has yet to reach the handler.
+    Owed,
+    /// A chosen event of the key was finished without a handler, and so without waiting for the earlier ones.
+    FinishedOutOfTurn,
 }
 
 /// The input and result of one step of a catch-up, which scans a limited number of rows.
@@ -138,22 +132,40 @@ pub struct Step {
     pub is_stored: bool,
     /// Whether the step only counts events and stores nothing.
     pub dry_run: bool,
+    /// Whether the step only stores the job, and chooses nothing.
+    pub only_stores: bool,
     /// Maximum number of rows that one step reads.
     pub rows: u32,
+    /// The number of rows that are unfinished, unresolved, or have ended since the job's start time, once the store has counted them.
+    pub candidates: Option<u64>,
+    /// The number of events above which the scan stops early.
+    pub(crate) max_events: u64,
     /// How far the scan got in the last step.
     pub reached: Reached,
     /// Replaces the database's clock in tests.
     pub now: Option<DateTime<Utc>>,
     /// The event types that the handler subscribes to, each with the versions that it must not receive.
     events: BTreeMap<String, BTreeSet<u16>>,
+    /// The event types that the handler subscribes to, including those that the job doesn't select.
+    names: BTreeSet<String>,
+    /// The handler's id in the source code, if it was renamed.
+    renamed_to: Option<String>,
     /// Event types whose dead letters don't block their ordering key.
     proceed: BTreeSet<String>,
     /// Event types that a live relay handles. For other types, it is unknown whether a dead letter blocks its key.
     known: BTreeSet<String>,
     /// When the handler was subscribed to each version of its events, if that is recorded.
     subscribed: BTreeMap<EventName, DateTime<Utc>>,
+    /// A period in which the handler was paused without a break.
+    paused: Option<Range<DateTime<Utc>>>,
+    /// The events that the handler had got outside those subscriptions when the job began.
+    covered: Vec<Coverage>,
     /// The repeats among the events that this process has chosen.
     pub(crate) repeats: Repeats,
+    /// The rows that the running step has chosen.
+    chosen: BTreeMap<RowId, KeyNote>,
+    /// What the last step has found out about ordering keys, in the order of their rows.
+    pub(crate) notes: Vec<(String, KeyNote)>,
 }
 
 impl Step {
@@ -164,14 +176,23 @@ impl Step {
             job,
             is_stored,
             dry_run: false,
+            only_stores: false,
             rows: MAX_CHUNK_ROWS,
+            candidates: None,
+            max_events: u64::MAX,
             reached: Reached::Row,
             now,
             events: BTreeMap::new(),
+            names: BTreeSet::new(),
+            renamed_to: None,
             proceed: BTreeSet::new(),
             known: BTreeSet::new(),
             subscribed: BTreeMap::new(),
+            paused: None,
+            covered: Vec::new(),
             repeats: Repeats::default(),
+            chosen: BTreeMap::new(),
+            notes: Vec::new(),
         };
         step.refresh(control);
         step
@@ -185,11 +206,20 @@ impl Step {
             subscriptions.filter(|(name, _)| self.job.event.as_ref().is_none_or(|event| *name == event));
         self.events =
             wanted.map(|(name, subscription)| (name.clone(), subscription.declined().collect())).collect();
+        self.renamed_to = control.registered(&self.job.handler).find_map(|handler| handler.name.clone());
+        let records = control.registered(&self.job.handler).flat_map(|handler| &handler.covered);
+        self.covered =
+            records.take_while(|record| record.job.as_ref() != Some(&self.job.id)).cloned().collect();
         for handler in control.registered(&self.job.handler) {
+            self.names.extend(handler.subscriptions().map(|(name, _)| name.clone()));
             let times =
                 handler.reads().filter_map(|event| handler.subscribed_since(&event).map(|at| (event, at)));
             // A subscription without a stored time, such as that of an unnamed program, has the current time.
             self.subscribed.extend(times.filter(|(_, at)| *at != control.at));
+        }
+        let own = Pause::Handler(self.job.handler.clone());
+        if let Some(since) = control.pauses_like(&own).map(|entry| entry.since).min() {
+            self.paused = Some(since..control.at);
         }
         self.proceed.extend(control.proceed().into_iter().map(str::to_owned));
         let handled = control.relays.iter().flat_map(|relay| relay.handlers.keys());
@@ -199,6 +229,11 @@ impl Step {
     /// Whether the handler subscribes to any event that the job selects. If not, the job has nothing to deliver.
     pub(crate) fn is_owed(&self) -> bool {
         !self.events.is_empty()
+    }
+
+    /// Returns the names of the events that the job selects.
+    pub(crate) fn selected_events(&self) -> BTreeSet<String> {
+        self.events.keys().cloned().collect()
     }
 
     /// Whether this step rescans ordering keys that an earlier pass deferred because they had claimed rows. A store may
@@ -213,14 +248,31 @@ impl Step {
         if blocks { row.ended_at } else { row.died_at.or(row.ended_at) }
     }
 
+    /// Whether the event is for the handler. That of a backfill can be only for others.
+    fn is_receiver(&self, row: &PastRow) -> bool {
+        let is_own = |id: &str| id == self.job.handler || Some(id) == self.renamed_to.as_deref();
+        row.receivers.as_ref().is_none_or(|receivers| receivers.iter().any(is_own))
+    }
+
     fn is_done(&self, row: &PastRow) -> bool {
         row.state == Past::Dispatched || row.progress.get(&self.job.handler) == Some(&HandlerState::Done)
+    }
+
+    /// Whether this round of the scan decides about a row, and no earlier or later one.
+    fn is_in_round(&self, row: &PastRow) -> bool {
+        let first = |keys: &BTreeMap<String, i64>| row.key.as_ref().and_then(|key| keys.get(key)).copied();
+        first(&self.job.put_off).is_none()
+            && self
+                .job
+                .busy_keys
+                .as_ref()
+                .is_none_or(|keys| first(keys).is_some_and(|first| row.id.0 >= first))
     }
 
     /// Whether a row is a candidate for [`choose`](Self::choose). Other rows don't match the job, or reach the handler
     /// through normal dispatch.
     pub fn wants(&self, row: &PastRow) -> bool {
-        let Job { since, until, busy_keys, put_off, .. } = &self.job;
+        let Job { since, until, only_unhandled, skips_repeats, .. } = &self.job;
         let is_past = match row.state {
             // The relay that claimed the row may not have the handler.
             Past::Leased if row.key.is_some() && !self.dry_run => true,
@@ -232,19 +284,22 @@ impl Step {
             Some(at) => at >= *since && until.is_none_or(|until| at <= until),
             None => until.is_none(),
         };
-        let first = |keys: &BTreeMap<String, i64>| row.key.as_ref().and_then(|key| keys.get(key)).copied();
-        is_past
+        let is_missed = row.is_unhandled && !(*skips_repeats && row.progress.contains_key(&self.job.handler));
+        !self.only_stores
+            && is_past
+            && (is_missed || !only_unhandled)
             && is_in_time
             && row.has_header
+            && self.is_receiver(row)
             && self.events.contains_key(&*row.event.name)
-            && first(put_off).is_none()
-            && busy_keys.as_ref().is_none_or(|keys| first(keys).is_some_and(|first| row.id.0 >= first))
+            && self.is_in_round(row)
     }
 
     /// Returns the rows to copy into the handler's queue as deliveries, and adds them to the job's counters.
     ///
     /// `busy` are the ordering keys that have a claimed row in the outbox. `mixed` are the keys for which the handler
-    /// has an unfinished delivery that doesn't match the job's header filter. Events that were dispatched before
+    /// has an open delivery with another event or header than the job selects, or any if the job [is limited](Job::is_limited).
+    /// Unless this is a dry run, only the keys of rows with a delivery matter. Events that were dispatched before
     /// `deleted_until` may have been purged. The store must lock the hash buckets of all keys before it reads these
     /// inputs.
     pub fn choose(
@@ -256,14 +311,12 @@ impl Step {
         delivery: impl Fn(RowId) -> Option<Past>,
     ) -> Vec<RowId> {
         // Replacing only some deliveries of a key would move them behind later ones.
-        let is_partial = self.job.event.is_some() || self.job.until.is_some();
-        let is_partial =
-            |row: &PastRow| is_partial || row.key.as_ref().is_some_and(|key| mixed.contains(key));
+        let keeps_unordered = self.job.event.is_some() || self.job.is_limited();
+        let is_partial = |row: &PastRow| row.key.as_ref().map_or(keeps_unordered, |key| mixed.contains(key));
         let complete_since = deleted_until.unwrap_or(self.job.since).max(self.job.since);
         // Defer keys with a running delivery too, because earlier events would be queued behind it.
         let running = rows.iter().filter(|row| delivery(row.id) == Some(Past::Leased));
         let busy: BTreeSet<_> = running.filter_map(|row| row.key.as_ref()).chain(busy).collect();
-        let mut chosen = Vec::new();
         for row in rows {
             if !self.wants(row) {
                 continue;
@@ -290,30 +343,76 @@ impl Step {
                 _ if !self.is_done(row) => self.record_omission(row, Omission::Skipped),
                 _ if is_overtaken => self.record_omission(row, Omission::Overtaken),
                 (_, delivery) => {
-                    chosen.push(row.id);
-                    if delivery != Some(Past::Open) {
-                        self.record_if_repeated(row);
+                    let had = if matches!(delivery, Some(Past::Open | Past::TooLate)) {
+                        Had::No
+                    } else {
+                        self.had(row)
+                    };
+                    // The handler has got the event since the operator's request was checked.
+                    if had != Had::No && self.job.skips_repeats && !self.dry_run {
+                        continue;
                     }
+                    self.repeats.add(had, row.ended_at);
+                    let note = if is_partial(row) { KeyNote::ChosenBehindWaiting } else { KeyNote::Chosen };
+                    self.chosen.insert(row.id, note);
                     self.job.oldest = self.job.oldest.into_iter().chain(row.ended_at).min();
                 }
             }
         }
-        self.job.events += chosen.len() as u64;
-        chosen
+        self.job.events += self.chosen.len() as u64;
+        self.chosen.keys().copied().collect()
     }
 
-    fn record_if_repeated(&mut self, row: &PastRow) {
-        let repeats = &mut self.repeats;
-        match self.subscribed.get(&row.event) {
-            // An unfinished row is chosen only if the handler is done with it.
-            Some(&subscribed) if row.ended_at.is_none_or(|ended| ended >= subscribed) => {
-                repeats.count += 1;
-                repeats.until =
-                    repeats.until.into_iter().chain([subscribed - TimeDelta::microseconds(1)]).min();
-            }
-            None => repeats.unknown += 1,
-            Some(_) => repeats.newest_missed = repeats.newest_missed.max(row.ended_at),
+    /// Whether the handler has had an event for which it has no open delivery.
+    fn had(&self, row: &PastRow) -> Had {
+        // An unfinished row is chosen only if the handler is done with it.
+        let ended_at = row.ended_at.unwrap_or(DateTime::<Utc>::MAX_UTC);
+        if row.is_unhandled {
+            return if row.progress.contains_key(&self.job.handler) { Had::Since(ended_at) } else { Had::No };
         }
+        let header = self.job.header.as_ref().filter(|_| row.has_header);
+        let covering =
+            || self.covered.iter().filter(|record| record.may_include(&row.event.name, ended_at, header));
+        let subscribed = self.subscribed.get(&row.event).map(|since| self.first_call(*since));
+        let caught_up = covering().filter(|record| record.is_certain(header)).map(|record| record.since);
+        match caught_up.chain(subscribed.filter(|since| *since <= ended_at)).min() {
+            Some(since) => Had::Since(since),
+            None if subscribed.is_none() || covering().next().is_some() => Had::Unknown,
+            None => Had::No,
+        }
+    }
+
+    /// Returns the earliest time at which the handler can have been called through a subscription from the time `since`. If it was
+    /// paused before its deploy, the events that the old build finished meanwhile are no repeats.
+    fn first_call(&self, since: DateTime<Utc>) -> DateTime<Utc> {
+        let pause = self.paused.as_ref().filter(|pause| pause.start < since);
+        pause.map_or(since, |pause| pause.end.max(since))
+    }
+
+    /// Returns what a row that isn't chosen means for the order in which the handler gets its key.
+    fn note_of_other(&self, row: &PastRow) -> Option<KeyNote> {
+        if !self.is_in_round(row) || !self.names.contains(&*row.event.name) || !self.is_receiver(row) {
+            None
+        } else if self.is_done(row) {
+            (self.had(row) != Had::No).then_some(KeyNote::Had)
+        } else {
+            self.unblocked_at(row).is_none().then_some(KeyNote::Owed)
+        }
+    }
+
+    /// Notes which keys have chosen events, and which have others that the handler has had or is owed.
+    fn note_keys(&mut self, rows: &[PastRow]) {
+        let chosen = std::mem::take(&mut self.chosen);
+        let mut notes = Vec::new();
+        for row in rows {
+            let Some(key) = &row.key else { continue };
+            let found = match chosen.get(&row.id) {
+                Some(note) => [Some(*note), row.is_unhandled.then_some(KeyNote::FinishedOutOfTurn)],
+                None => [self.note_of_other(row), None],
+            };
+            notes.extend(found.into_iter().flatten().map(|note| (key.clone(), note)));
+        }
+        self.notes = notes;
     }
 
     fn record_omission(&mut self, row: &PastRow, reason: Omission) {
@@ -328,9 +427,13 @@ impl Step {
     /// Unless this is a dry run, the store then writes the job, or deletes it at its [end](Reached::End), in the
     /// transaction that adds the deliveries. The write succeeds only if the stored job still has the previous token.
     pub fn advance(&mut self, rows: &[PastRow]) {
+        let only_stored = std::mem::take(&mut self.only_stores);
+        self.note_keys(if only_stored { &[] } else { rows });
         let job = &mut self.job;
         job.token = MessageId::new().to_string();
-        self.reached = if rows.len() >= self.rows as usize {
+        self.reached = if only_stored {
+            Reached::Row
+        } else if rows.len() >= self.rows as usize {
             job.after = rows.last().map(|row| row.id.0);
             Reached::Row
         } else if job.put_off.is_empty() {
@@ -342,38 +445,5 @@ impl Step {
             Reached::EndOfRound
         };
         self.is_stored = !self.dry_run && self.reached != Reached::End;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_advice_names_its_gap_if_the_handler_was_subscribed_in_two_deploys() {
-        let at = |seconds| DateTime::UNIX_EPOCH + TimeDelta::seconds(seconds);
-        let mut step = Step::new(Job::default(), &Control::default(), None);
-        step.subscribed = [(EventName::new("a.old", 1), at(10)), (EventName::new("a.new", 1), at(20))].into();
-        for (event, ended, count, has_gap) in [
-            ("a.old", Some(9), 0, false),
-            ("a.old", Some(10), 1, false),
-            ("a.new", None, 2, false),
-            ("a.new", Some(15), 2, true),
-        ] {
-            step.record_if_repeated(&PastRow {
-                id: RowId(1),
-                event: EventName::new(event, 1),
-                key: None,
-                ended_at: ended.map(at),
-                died_at: None,
-                state: Past::Dispatched,
-                is_dead_letter: false,
-                has_header: true,
-                progress: Progress::new(),
-            });
-            let text = step.repeats.describe("--until");
-            assert_eq!((step.repeats.count, text.contains("--event")), (count, has_gap), "{text}");
-            assert_eq!(text.contains("`--until 1970-01-01T00:00:09.999999Z`"), count > 0, "{text}");
-        }
     }
 }

@@ -1,7 +1,8 @@
 //! Pauses by operators, the handlers of live relays, and the queues of handlers.
 
 use super::{
-    backfill::BackfillRun,
+    backfill::{BackfillDefinition, BackfillRun},
+    coverage,
     delivery::split_queue_name,
     header::HeaderFilter,
     job::Job,
@@ -184,6 +185,12 @@ pub struct Control {
     pub backfills: Vec<BackfillRun>,
     /// The names of the backfills that live relays, or the last relay of a stopped program, have announced.
     pub announced_backfills: BTreeSet<String>,
+    /// The name and the definition of each backfill of each live relay.
+    #[doc(hidden)]
+    pub backfill_definitions: Vec<(String, BackfillDefinition)>,
+    /// The names of the live relays whose announcement lacks `receivers`. They give a backfill's events to all handlers.
+    #[doc(hidden)]
+    pub relays_ignoring_receivers: Vec<String>,
     /// The handler subscriptions of live relays with an empty service name. They apply only while those relays run.
     strays: Registry,
 }
@@ -296,6 +303,12 @@ impl Control {
         self.registry.handlers.entry(handler.to_owned()).or_default().needed_at = Some(self.at);
     }
 
+    /// Records that a catch-up selects these events, so that later ones find their repeats.
+    pub(crate) fn record_catch_up(&mut self, job: &Job, events: BTreeSet<String>) {
+        let handler = self.registry.handlers.entry(job.handler.clone()).or_default();
+        coverage::record(&mut handler.covered, job, events, self.at, &self.catch_ups);
+    }
+
     /// Returns the ids of the handlers whose queue of event copies hasn't been needed for `RESTART_GRACE_PERIOD`. A
     /// store closes such a queue if nothing waits in it.
     pub fn idle_queues(&self) -> Vec<String> {
@@ -329,15 +342,18 @@ impl Control {
         suggestion(name, self.announced_backfills.iter().map(String::as_str))
     }
 
-    /// Ends the subscriptions of handlers that only the service `program` has registered and that no live relay has.
-    pub fn forget(&mut self, program: &str) {
-        let ids: Vec<_> = self.registry.handlers.keys().cloned().collect();
-        for id in ids {
-            let runs = self.runs(&id, |_| true);
-            let Some(handler) = self.registry.handlers.get_mut(&id) else { continue };
-            if handler.programs.remove(program) && handler.programs.is_empty() && !runs {
-                handler.retire(None, &format!("outbox forget {program}"));
-            }
+    /// Returns the ids of the subscribed handlers that only the service `program` has registered, and that no live relay has.
+    pub fn handlers_only_in(&self, program: &str) -> Vec<&str> {
+        let is_own = |(id, handler): &(&String, &RegisteredHandler)| {
+            handler.programs.iter().eq([program]) && handler.retired_by.is_none() && !self.runs(id, |_| true)
+        };
+        self.registry.handlers.iter().filter(is_own).map(|(id, _)| id.as_str()).collect()
+    }
+
+    /// Removes the service `program` from the registered handlers. Their subscriptions stay.
+    pub(crate) fn forget(&mut self, program: &str) {
+        for handler in self.registry.handlers.values_mut() {
+            handler.programs.remove(program);
         }
     }
 }

@@ -1,22 +1,31 @@
 //! The records of calls that mustn't repeat.
 
+use super::delivery::split_queue_name;
 use crate::{
+    clock::after,
     event::MessageId,
     row::{ErrorClass, HandlerState, LeaseToken, Progress},
 };
 use chrono::{DateTime, Utc};
+use std::{fmt, time::Duration};
+use uuid::{Builder, Version};
 
-/// The stored record of one call of an [`AtMostOnce`](crate::AtMostOnce) handler for one message.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The longest time that the token of a step can hold, in milliseconds.
+const MAX_TOKEN_MILLIS: u64 = (1 << 48) - 1;
+
+/// The stored record of a call that mustn't repeat: that of a [`Step`](crate::Step), or of a handler with
+/// [`AtMostOnce`](crate::AtMostOnce). A handler has at most one for each message.
+#[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Effect {
     /// The id of the handler. A renamed handler uses its original id.
     pub handler: String,
-    /// The recorded outcome of the call.
+    /// Whether the handler has finished.
     pub state: EffectState,
-    /// The external system's response, such as a payment id, if the handler stored one.
+    /// The receipt of a handler with `AtMostOnce`, or the result of a step as JSON. `show` returns an empty text for a
+    /// result, unless the payload was requested.
     pub receipt: Option<String>,
-    /// When the call began, by the clock of its relay.
+    /// When the call began.
     pub started_at: DateTime<Utc>,
     /// The compare-and-swap token of the record. It keeps a stale relay from replacing the record of a newer call.
     #[doc(hidden)]
@@ -27,19 +36,125 @@ pub struct Effect {
 }
 
 impl Effect {
-    /// Creates the record for a call that is about to start.
+    /// Creates a record with the state `Started` and a new token.
     #[doc(hidden)]
     pub fn started(handler: &str, replay: u32, started_at: DateTime<Utc>) -> Self {
         let state = EffectState::Started;
         let token = LeaseToken::new();
         Self { handler: handler.to_owned(), state, receipt: None, started_at, token, replay }
     }
+
+    /// Creates a token for the record of a step: a UUID of version 8, whose first 48 bits are the milliseconds from
+    /// `started_at` to the end of the settling time, or zero if there is nothing to ask.
+    ///
+    /// The token is the one place for these facts that all relays preserve. A relay that doesn't know steps would ask
+    /// or call again after any state except `uncertain`, and a result can fill the receipt.
+    #[doc(hidden)]
+    pub fn step_token(settles_after: Option<Duration>) -> LeaseToken {
+        let millis = settles_after.map_or(0, |time| u64::try_from(time.as_millis() + 1).unwrap_or(u64::MAX));
+        let mut bytes = LeaseToken::new().0.into_bytes();
+        bytes[..6].copy_from_slice(&millis.min(MAX_TOKEN_MILLIS).to_be_bytes()[2..]);
+        LeaseToken(Builder::from_custom_bytes(bytes).into_uuid())
+    }
+
+    /// Whether this is the record of an unfinished step, whose result is as private as a payload.
+    pub fn is_step(&self) -> bool {
+        self.token.0.get_version() == Some(Version::Custom)
+    }
+
+    /// Whether the effect has happened, and the handler hasn't finished. A plain replay doesn't repeat such a call.
+    pub fn has_result(&self) -> bool {
+        self.state != EffectState::Done && self.receipt.is_some()
+    }
+
+    /// Returns the end of the settling time, if the step asks its provider for the result. Until then, it makes no
+    /// other call.
+    pub fn settles_at(&self) -> Option<DateTime<Utc>> {
+        let millis = self.token.0.as_u64_pair().0 >> 16;
+        (self.is_step() && millis > 0).then(|| after(self.started_at, Duration::from_millis(millis)))
+    }
+
+    /// Returns the word for this record that operators see: `done`, `result-stored`, `asking`, `uncertain` or `started`.
+    pub fn label(&self) -> &'static str {
+        match self.settles_at() {
+            _ if self.has_result() => "result-stored",
+            Some(_) => "asking",
+            None => self.state.as_str(),
+        }
+    }
+
+    /// Returns the record for the event's new message id. The provider doesn't know that id, so it can't be asked.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_new_id(self) -> Self {
+        if self.state == EffectState::Done || self.receipt.is_some() {
+            return self;
+        }
+        Self { state: EffectState::Uncertain, token: LeaseToken::new(), ..self }
+    }
+}
+
+/// Leaves out the result of a step.
+impl fmt::Debug for Effect {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Effect")
+            .field("handler", &self.handler)
+            .field("state", &self.label())
+            .field("receipt", &self.receipt.as_ref().filter(|_| !self.is_step()))
+            .field("started_at", &self.started_at)
+            .finish_non_exhaustive()
+    }
+}
+
+/// The calls that a replay repeats, of those that mustn't repeat by themselves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Repeat {
+    /// The calls that the dead letter reports as uncertain, unless they have a result or their provider can be asked.
+    UncertainCalls,
+    /// The calls of all handlers that the replay runs. **Their stored results are deleted.**
+    AllCalls,
+}
+
+/// An operator's consent to repeat calls, given by the replay of a dead letter. A store deletes the records that it
+/// [covers](Self::covers) in the transaction of the replay.
+#[derive(Clone, Copy, Debug)]
+pub struct Consent<'a> {
+    /// The operator's choice.
+    pub repeat: Repeat,
+    /// The dead letter's event name as stored, which has the handler of a delivery.
+    pub event_type: &'a str,
+    /// The class of the dead letter.
+    pub class: Option<ErrorClass>,
+    /// The progress of the dead letter.
+    pub progress: &'a Progress,
+}
+
+impl Consent<'_> {
+    /// Whether it covers no record, so that a store needn't read them.
+    pub fn is_empty(&self) -> bool {
+        self.repeat == Repeat::UncertainCalls && self.class != Some(ErrorClass::Uncertain)
+    }
+
+    /// Whether the call of this record, which belongs to the dead letter's message, may be repeated.
+    pub fn covers(&self, effect: &Effect) -> bool {
+        match self.repeat {
+            Repeat::UncertainCalls => {
+                effect.state == EffectState::Uncertain
+                    && !effect.has_result()
+                    && effect.settles_at().is_none()
+                    && shown_as_uncertain(self.class, self.progress).contains(&effect.handler)
+            }
+            Repeat::AllCalls => {
+                effect.state != EffectState::Done
+                    && split_queue_name(self.event_type).is_none_or(|(own, _)| own == effect.handler)
+                    && self.progress.get(&effect.handler) != Some(&HandlerState::Done)
+            }
+        }
+    }
 }
 
 /// Returns the ids of a dead letter's handlers whose side effects may or may not have happened.
-///
-/// Replaying the dead letter is the operator's consent to repeat these calls, so a store deletes their `Uncertain`
-/// records in the same transaction.
 pub fn shown_as_uncertain(class: Option<ErrorClass>, progress: &Progress) -> Vec<String> {
     if class != Some(ErrorClass::Uncertain) {
         return Vec::new();
@@ -48,15 +163,15 @@ pub fn shown_as_uncertain(class: Option<ErrorClass>, progress: &Progress) -> Vec
     refused.map(|(handler, _)| handler.clone()).collect()
 }
 
-/// The recorded outcome of an at-most-once call. A call that failed without an effect has no record.
+/// The stored state of a call that mustn't repeat. A call that failed without an effect has no record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum EffectState {
-    /// The call is running, or its result wasn't recorded.
+    /// The call is running, or its result wasn't recorded. Relays only read this state, and write `Uncertain` instead.
     Started,
-    /// The handler's side effect may or may not have happened. An operator has to check.
+    /// The call has begun, and the handler hasn't finished. [`Effect::label`] says more.
     Uncertain,
-    /// The handler's side effect has happened.
+    /// The handler has finished.
     Done,
 }
 

@@ -43,11 +43,26 @@ impl HeaderFilter {
         &self.text
     }
 
+    /// Whether the header names the event's tenant, in any usual spelling.
+    #[doc(hidden)]
+    pub fn is_tenant(&self) -> bool {
+        self.name() != "ce_source" && is_owner_header(self.name())
+    }
+
     /// Whether the headers contain this name and value. A filter that contains NUL never matches, because PostgreSQL
     /// can't compare it.
     pub fn matches(&self, headers: &BTreeMap<String, String>) -> bool {
         headers.get(self.name()).is_some_and(|value| value == self.value()) && !self.text.contains('\0')
     }
+}
+
+/// Whether a header names an event's tenant, or the source of a received event. Ids are unique only within those.
+///
+/// Besides `tenant`, it recognises spellings such as `tenant_id`, `X-Tenant-Id` and a CloudEvent's `ce_tenantid`.
+pub(crate) fn is_owner_header(name: &str) -> bool {
+    let plain = name.to_ascii_lowercase().replace(['-', '_'], "");
+    let plain = ["x", "ce"].iter().find_map(|prefix| plain.strip_prefix(prefix)).unwrap_or(&plain);
+    name == "ce_source" || ["tenant", "tenantid"].contains(&plain)
 }
 
 /// Parses `name=value`, trimming both parts. The error text has no subject: the caller prefixes the option's name.

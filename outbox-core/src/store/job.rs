@@ -1,7 +1,7 @@
 //! The persistent state of a catch-up between its steps.
 
 use super::HeaderFilter;
-use crate::event::MessageId;
+use crate::{event::MessageId, raise::Envelope};
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt};
@@ -24,6 +24,10 @@ pub struct Job {
     pub since: DateTime<Utc>,
     /// Selects the events that were dispatched until this time.
     pub until: Option<DateTime<Utc>>,
+    /// Selects only the received events that were stored without a handler.
+    pub only_unhandled: bool,
+    /// Leaves out the events that the handler may have had.
+    pub skips_repeats: bool,
     /// The operator who started the catch-up.
     pub by: String,
     /// The reason that the operator gave for starting the job.
@@ -55,6 +59,34 @@ impl Job {
     pub fn new(handler: &str, since: DateTime<Utc>, by: &str) -> Self {
         let id = MessageId::new().to_string();
         Self { id, handler: handler.to_owned(), since, by: by.to_owned(), ..Self::default() }
+    }
+
+    /// Whether the job leaves out some events of the kinds that it selects, so that a delivery doesn't show whether it is selected.
+    pub fn is_limited(&self) -> bool {
+        self.until.is_some() || self.only_unhandled
+    }
+
+    /// Whether the job can select some events of an ordering key, and leave out later ones.
+    pub fn is_partial(&self) -> bool {
+        self.is_limited() || self.event.is_some() || self.header.is_some()
+    }
+
+    /// Whether the job selects each event with this name and these headers, from its start time on.
+    pub(crate) fn selects(&self, event: &str, headers: &BTreeMap<String, String>) -> bool {
+        !self.is_limited()
+            && self.event.as_ref().is_none_or(|own| own == event)
+            && self.header.as_ref().is_none_or(|header| header.matches(headers))
+    }
+
+    /// Whether the handler mustn't get this event yet, because the job may still queue older events of its key.
+    pub(crate) fn holds(&self, event: &Envelope) -> bool {
+        let is_left = |key: &String| self.busy_keys.as_ref().is_none_or(|keys| keys.contains_key(key));
+        event.ordering_key.as_ref().is_some_and(is_left) && self.selects(&event.event_type, &event.headers)
+    }
+
+    /// Whether the job [holds](Self::holds) every ordered event with this name.
+    pub(crate) fn holds_all(&self, event: &str) -> bool {
+        self.busy_keys.is_none() && self.selects(event, &BTreeMap::new())
     }
 }
 

@@ -4,27 +4,37 @@
 //! tests them all.
 
 mod backfill;
+mod candidates;
 pub mod catch_up;
 mod control;
+mod coverage;
 pub mod delivery;
 mod effect;
 mod error;
 mod header;
 mod job;
 mod permits;
+mod purge_cursor;
 mod queue;
+mod receivers;
 mod registry;
+mod repeats;
 mod requests;
 mod schedules;
 
 pub(crate) use crate::tuning::{LOCK_TIMEOUT, STORE_TIMEOUT};
-pub use backfill::{BackfillRun, BackfillState, BackfillWait, LeftOutRow};
+pub use backfill::{
+    BackfillBacklog, BackfillDefinition, BackfillRun, BackfillState, BackfillWait, LeftOutRow,
+};
+pub use candidates::MAX_CANDIDATES;
 pub(crate) use control::PLACEHOLDER_PROGRAM;
 pub use control::{Announcement, Control, LiveRelay, Pause, PauseEntry, RegistryUpdate};
-pub use effect::{Effect, EffectChange, EffectState, shown_as_uncertain};
+pub use effect::{Consent, Effect, EffectChange, EffectState, Repeat, shown_as_uncertain};
 pub use error::{MarksHeldUp, StoreError, StoreErrorKind, with_time_limit};
 pub use header::HeaderFilter;
+pub(crate) use header::is_owner_header;
 pub use permits::{PermitRequest, Permits, Rate};
+pub use purge_cursor::{PurgeCursor, PurgePart};
 pub use queue::{BLOCKED, Behind, JUST_CLAIMED, LockedRow, Queue, QueuedRow, Selection, WITHOUT_TURN};
 pub use registry::{Ended, HandlerSets, Registry};
 pub(crate) use registry::{Evidence, RegisteredHandler, suggestion};
@@ -32,7 +42,7 @@ pub use requests::{
     ClaimRequest, Claimed, Mark, MarkReport, Purge, PurgeReport, PurgeTarget, Renewal, RenewalReport,
     RetryFailing, RetryReport,
 };
-pub(crate) use schedules::Cursor;
+pub(crate) use schedules::{Cursor, DroppedOccurrences};
 pub use schedules::{ScheduleAdvance, ScheduleCursors};
 
 use crate::{
@@ -44,7 +54,10 @@ use crate::{
 };
 use async_trait::async_trait;
 use chrono::{DateTime, Utc};
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 /// The storage side of a relay.
 ///
@@ -105,7 +118,7 @@ pub trait OutboxStore: Send + Sync + 'static {
     /// The database's error. Then nothing is claimed, or only until the lease expires.
     async fn claim(&self, request: &ClaimRequest<'_>) -> Result<Claimed, StoreError>;
 
-    /// Whether a claim can run concurrently with other writes. Only then does a relay claim more than one batch.
+    /// Whether a claim can run concurrently with other writes. If not, a relay claims at most five batches at a time.
     fn claims_at_once(&self) -> bool;
 
     /// Claims due rows with an ordering key: for each key, consecutive rows starting at its first unfinished row (see
@@ -179,6 +192,16 @@ pub trait OutboxStore: Send + Sync + 'static {
     /// The database's error.
     async fn purge(&self, purge: &Purge) -> Result<PurgeReport, StoreError>;
 
+    /// Like [`purge`](Self::purge), but doesn't read the rows again that earlier calls with this cursor have kept. The default
+    /// ignores the cursor.
+    ///
+    /// # Errors
+    ///
+    /// The database's error.
+    async fn purge_from(&self, purge: &Purge, _cursor: &mut PurgeCursor) -> Result<PurgeReport, StoreError> {
+        self.purge(purge).await
+    }
+
     /// Whether purges pass rows to an archive before deleting them. If so, the store applies timeouts to its own
     /// statements, and a relay sets no timeout for the whole purge.
     fn has_archive(&self) -> bool;
@@ -225,6 +248,20 @@ pub trait OutboxStore: Send + Sync + 'static {
     /// The database's error.
     async fn open_queue_keys(&self, keys: &BTreeSet<String>) -> Result<BTreeSet<String>, StoreError>;
 
+    /// Returns, for each of these outbox rows, the next unfinished row of its ordering key that the handler has already had: the
+    /// row's progress lists the handler, or an at-most-once call is recorded. Replays don't count, nor do rows whose
+    /// [receivers](crate::spi::ReceiverIds) omit the handler. A search can stop at a row that was never claimed. `rows` has each row with
+    /// its key.
+    ///
+    /// # Errors
+    ///
+    /// The database's error.
+    async fn next_handled(
+        &self,
+        handler: &str,
+        rows: &[(String, RowId)],
+    ) -> Result<BTreeMap<RowId, RowId>, StoreError>;
+
     /// Takes permits from a handler's rate limit, as computed by [`PermitRequest::answer`]. No two requests get the same permit.
     ///
     /// # Errors
@@ -232,8 +269,15 @@ pub trait OutboxStore: Send + Sync + 'static {
     /// The database's error.
     async fn take_permits(&self, request: &PermitRequest<'_>) -> Result<Permits, StoreError>;
 
-    /// Applies and commits a compare-and-swap on the record of an at-most-once call. Returns the record that is stored
-    /// afterwards.
+    /// Returns the time of the database's clock.
+    ///
+    /// # Errors
+    ///
+    /// The database's error.
+    async fn clock(&self) -> Result<DateTime<Utc>, StoreError>;
+
+    /// Applies a compare-and-swap on the record of a call that mustn't repeat, and commits it durably. Returns the record
+    /// that is stored afterwards. A change from `None` to `None` only reads.
     ///
     /// # Errors
     ///

@@ -1,8 +1,8 @@
 //! The registry of subscriptions: the events that each handler must receive, or *is owed*. It outlives relays and
 //! builds, so a subscription ends only explicitly.
 
-use super::delivery::queue_name;
-use crate::event::EventName;
+use super::{coverage::Coverage, delivery::queue_name};
+use crate::{event::EventName, tuning::RESTART_GRACE_PERIOD};
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -42,6 +42,9 @@ pub(crate) struct RegisteredHandler {
     pub(crate) retired_by: Option<String>,
     /// The handler's subscriptions, by event name.
     pub(crate) events: BTreeMap<String, Subscription>,
+    /// The past events that the handler has got outside these subscriptions, in the order in which they were recorded.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) covered: Vec<Coverage>,
     /// Unknown fields from later releases, preserved when the entry is written back.
     #[serde(flatten)]
     unknown: serde_json::Map<String, serde_json::Value>,
@@ -90,6 +93,18 @@ impl Ended {
 impl Subscription {
     fn is_owed(&self, version: u16) -> bool {
         !self.retired && self.declined().all(|declined| declined != version)
+    }
+
+    /// Returns the events that the handler may have got through this subscription, which is replaced at the time `at`.
+    fn coverage(self, event: &str, at: DateTime<Utc>) -> Option<Coverage> {
+        let seen_at = self.reads.into_values().max().filter(|seen_at| *seen_at != NEVER)?;
+        Some(Coverage {
+            events: [event.to_owned()].into(),
+            since: self.since.into_values().min().unwrap_or_default(),
+            // A running relay renews `reads` only every few minutes.
+            until: at.min(seen_at + RESTART_GRACE_PERIOD),
+            ..Coverage::default()
+        })
     }
 
     pub(crate) fn declined(&self) -> impl Iterator<Item = u16> {
@@ -214,7 +229,7 @@ impl Registry {
             }
             let subscription = handler.events.entry(event.name.to_string()).or_default();
             if subscription.retired {
-                *subscription = Subscription::default();
+                handler.covered.extend(std::mem::take(subscription).coverage(&event.name, at));
             }
             for (version, readers) in build.iter().filter(|(other, _)| other.name == event.name) {
                 if !readers.contains(id) {

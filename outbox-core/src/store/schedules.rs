@@ -2,7 +2,7 @@
 //! with any retention.
 
 use crate::{event::MessageId, raise::Envelope, row::OutboxRow};
-use chrono::{DateTime, Utc};
+use chrono::{DateTime, TimeDelta, Utc};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -22,6 +22,38 @@ pub(crate) struct Cursor {
     /// The expression and the zone that this relay had. Some stored cursors lack them.
     #[serde(default)]
     pub(crate) declaration: Option<String>,
+    /// The occurrences that were recently dropped, for the doctor.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) dropped: Option<DroppedOccurrences>,
+}
+
+/// Missed occurrences that weren't made up, because there were more than [`LIMIT`](Self::LIMIT).
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct DroppedOccurrences {
+    pub(crate) first: DateTime<Utc>,
+    pub(crate) last: DateTime<Utc>,
+    /// Their number. From [`MAX_COUNTED`](Self::MAX_COUNTED) on, it is a lower bound.
+    pub(crate) count: usize,
+    /// When the last of them was dropped.
+    pub(crate) at: DateTime<Utc>,
+}
+
+impl DroppedOccurrences {
+    /// The most missed occurrences that a schedule makes up for.
+    pub(crate) const LIMIT: usize = 100;
+
+    /// The most skipped occurrences that are counted at a time.
+    pub(crate) const MAX_COUNTED: usize = 1_000;
+
+    /// Whether they are still kept and reported, which they are for a week.
+    pub(crate) fn is_recent(&self, now: DateTime<Utc>) -> bool {
+        now - self.at < TimeDelta::days(7)
+    }
+
+    /// Adds occurrences that were dropped later.
+    pub(crate) fn and(self, later: Self) -> Self {
+        Self { first: self.first, count: self.count.saturating_add(later.count), ..later }
+    }
 }
 
 /// A request to advance the cursor of a recurring event and store its next occurrence.

@@ -8,7 +8,7 @@ use crate::{
         allowed::{Refusal, RowState},
     },
     row::{ErrorClass, HandlerState, OperatorAction, OutboxRow, SKIPPED, Status},
-    store::{Effect, EffectState, shown_as_uncertain},
+    store::{Consent, Effect, EffectState, Repeat, shown_as_uncertain},
 };
 use chrono::{DateTime, Utc};
 
@@ -37,6 +37,12 @@ pub fn uncertain_handlers(dead: &OutboxRow) -> Vec<String> {
     shown_as_uncertain(dead.last_error.as_ref().map(|(class, _)| *class), &dead.progress)
 }
 
+/// Returns the consent to repeat calls that the replay of a dead letter gives.
+pub fn consent(dead: &OutboxRow, repeat: Repeat) -> Consent<'_> {
+    let class = dead.last_error.as_ref().map(|(class, _)| *class);
+    Consent { repeat, event_type: &dead.envelope.event_type, class, progress: &dead.progress }
+}
+
 /// Creates an `Uncertain` effect record, which keeps an at-most-once handler from being called without an operator's consent.
 pub fn forbidden_call(handler: &str, now: DateTime<Utc>) -> Effect {
     Effect { state: EffectState::Uncertain, ..Effect::started(handler, 0, now) }
@@ -46,6 +52,10 @@ pub fn forbidden_call(handler: &str, now: DateTime<Utc>) -> Effect {
 pub fn new_replay(dead: &OutboxRow, action: OperatorAction, now: DateTime<Utc>) -> OutboxRow {
     let mut progress = dead.progress.clone();
     progress.retain(|_, state| *state != HandlerState::Refused);
+    // The dead letter loses its own record when it is resolved.
+    let followed =
+        dead.operated.as_ref().map(|earlier| earlier.followed_by(&action.by, action.reason.as_deref()));
+    let action = followed.unwrap_or(action);
     OutboxRow {
         replay: dead.replay + 1,
         claims: dead.claims,

@@ -23,8 +23,13 @@ use chrono::{DateTime, Utc};
 /// The placeholder id of a row that hasn't been inserted yet.
 pub const NO_ID: RowId = RowId(0);
 
-/// Creates the pending row for a new event, with its due time and expiry.
+/// Creates the row for a new event, with its due time and expiry. It is pending, unless the event has no handler.
 pub fn new_row(mut envelope: Envelope, now: DateTime<Utc>) -> OutboxRow {
+    if std::mem::take(&mut envelope.is_unhandled) {
+        let mut row = OutboxRow { resolved_at: Some(now), ..OutboxRow::pending(NO_ID, envelope, now) };
+        finish(&mut row, Status::Dispatched, now);
+        return row;
+    }
     let due = match envelope.due.take() {
         Some(DueTime::At(time)) => time.max(now),
         Some(DueTime::After(delay)) => after(now, delay),

@@ -57,6 +57,9 @@ pub fn fits(row: &OutboxRow, is_replayed: bool, filter: &ListFilter, now: DateTi
         && is(filter.ordering_key.as_deref(), key)
         && is(filter.aggregate_type.as_deref(), envelope.aggregate_type.as_deref())
         && is(filter.aggregate_id.as_deref(), envelope.aggregate_id.as_deref())
+        && (filter.aggregate_ids.is_empty()
+            || envelope.aggregate_id.as_ref().is_some_and(|id| filter.aggregate_ids.contains(id)))
+        && filter.finished_since.is_none_or(|then| row.finished_at.is_some_and(|at| at >= then))
         && filter.header.as_ref().is_none_or(|header| header.matches(&envelope.headers))
         && filter.message_id.is_none_or(|id| envelope.message_id == id)
         && filter.correlation_id.as_deref().is_none_or(|correlation_id| {

@@ -2,7 +2,7 @@
 
 use crate::{
     clock::after,
-    raise::Envelope,
+    raise::{Envelope, ReceiverIds},
     row::{ClaimedRow, OutboxRow, RowId, Status, Transition},
     store::{
         Behind, ClaimRequest, JUST_CLAIMED, LockedRow,
@@ -23,9 +23,24 @@ pub fn is_open(row: &OutboxRow) -> bool {
     row.finished_at.is_none() || is_unresolved(row)
 }
 
+/// Whether a row of the outbox is a received event that was finished without a handler.
+pub fn is_unhandled(row: &OutboxRow) -> bool {
+    row.status == Status::Dispatched && row.resolved_at.is_some()
+}
+
+/// Whether a row of the outbox is an event that no handler has had, not even through a catch-up. A received copy replaces it.
+pub fn awaits_copy(row: &OutboxRow) -> bool {
+    is_unhandled(row) && row.progress.is_empty()
+}
+
 /// Whether a row has a lease that has expired.
 pub fn is_expired(row: &OutboxRow, now: DateTime<Utc>) -> bool {
     row.lease.as_ref().is_some_and(|lease| lease.expires_at <= now)
+}
+
+/// Returns when an unfinished row can be claimed: at the end of its lease, or when it is due.
+pub fn waits_until(row: &OutboxRow) -> DateTime<Utc> {
+    row.lease.as_ref().map_or(row.available_at, |lease| lease.expires_at)
 }
 
 /// Whether a dead letter has a replay that is unfinished or itself an unresolved dead letter. `copies` are all rows of
@@ -38,10 +53,11 @@ fn is_delivery(row: &OutboxRow) -> bool {
     split_queue_name(&row.envelope.event_type).is_some()
 }
 
-/// Whether a row is a delivery that has failed, waited or been replayed. Such a row is kept after its success, which it
-/// records.
+/// Whether a row is a delivery that has failed, waited or been replayed, or has an operator's reason. Such a row is kept
+/// after its success, which it records.
 pub(super) fn has_history(row: &OutboxRow) -> bool {
-    is_delivery(row) && (row.last_error.is_some() || row.replay > 0 || row.attempts > 1)
+    let has_reason = row.operated.as_ref().is_some_and(|action| action.reason.is_some());
+    is_delivery(row) && (row.last_error.is_some() || row.replay > 0 || row.attempts > 1 || has_reason)
 }
 
 /// Whether a state change deletes a claimed row. Call it before [`apply`](super::apply).
@@ -124,7 +140,9 @@ pub fn past_row(row: &OutboxRow, newest: &OutboxRow, has_header: bool) -> PastRo
         died_at: if is_dead { row.finished_at } else { None },
         state: past(newest),
         is_dead_letter: is_unresolved(newest),
+        is_unhandled: is_unhandled(row),
         has_header,
+        receivers: ReceiverIds::of(&row.envelope.headers),
         progress: newest.progress.clone(),
     }
 }

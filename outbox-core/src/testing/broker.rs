@@ -2,13 +2,14 @@
 
 use crate::{
     consume::{Position, Positions, Received, Source, SourceError},
-    publish::{DestinationProblem, Outgoing, PublishError, Publisher},
+    publish::{DestinationProblem, Order, Outgoing, PublishError, Publisher},
 };
 use parking_lot::Mutex;
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 use tokio::sync::Notify;
 
-/// A message broker in memory, which shows what is published. Clones share the messages.
+/// A message broker in memory, which shows what is published. Clones share the messages. It keeps their order across destinations,
+/// like one stream of NATS.
 ///
 /// ```
 /// # use outbox_core as outbox_seaorm;
@@ -64,6 +65,7 @@ impl MemoryBroker {
         MemorySubscription {
             broker: self.clone(),
             name: name.to_owned(),
+            former_name: None,
             destination: destination.to_owned(),
             next: 0,
         }
@@ -85,6 +87,10 @@ impl Publisher for MemoryBroker {
     async fn check(&self, _: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
         Ok(Vec::new())
     }
+
+    async fn order_of(&self, _: &[String]) -> Result<Order, PublishError> {
+        Ok(Order::KEPT)
+    }
 }
 
 /// A subscription to a [`MemoryBroker`]. The consumer stores the subscription's offset with the received messages.
@@ -92,11 +98,20 @@ impl Publisher for MemoryBroker {
 pub struct MemorySubscription {
     broker: MemoryBroker,
     name: String,
+    former_name: Option<String>,
     destination: String,
     next: u64,
 }
 
 impl MemorySubscription {
+    /// Names the subscription before a rename, so that it continues where that one has stopped. Without this, it begins with the
+    /// oldest message, which is refused once rows were purged. It has no effect if the new name has already been used.
+    #[must_use]
+    pub fn formerly(mut self, name: &str) -> Self {
+        self.former_name = Some(name.to_owned());
+        self
+    }
+
     /// The messages that weren't received yet.
     fn arrived(&self, limit: usize) -> Result<Vec<Received>, SourceError> {
         let state = self.broker.state.lock();
@@ -117,6 +132,18 @@ fn received(message: &Outgoing, offset: u64) -> Received {
 impl Source for MemorySubscription {
     fn name(&self) -> &str {
         &self.name
+    }
+
+    fn former_name(&self) -> Option<&str> {
+        self.former_name.as_deref()
+    }
+
+    async fn starting_over(
+        &mut self,
+        mut partitions: BTreeSet<String>,
+    ) -> Result<BTreeSet<String>, SourceError> {
+        partitions.retain(|partition| *partition == self.destination);
+        Ok(partitions)
     }
 
     async fn connect(&mut self, positions: &Positions) -> Result<(), SourceError> {

@@ -7,16 +7,22 @@ use crate::{
     origin::Origin,
     row::{OutboxRow, Recovery, RowId},
     store::{
-        Announcement, ClaimRequest, Claimed, Control, Effect, EffectChange, Mark, MarkReport, OutboxStore,
-        PermitRequest, Permits, Purge, PurgeReport, RegistryUpdate, Renewal, RenewalReport, RetryFailing,
-        RetryReport, ScheduleAdvance, ScheduleCursors, StoreError, StoreErrorKind, catch_up::Step,
+        Announcement, ClaimRequest, Claimed, Control, Cursor, Effect, EffectChange, EffectState, Mark,
+        MarkReport, OutboxStore, PermitRequest, Permits, Purge, PurgeReport, RegistryUpdate, Renewal,
+        RenewalReport, RetryFailing, RetryReport, ScheduleAdvance, ScheduleCursors, StoreError,
+        StoreErrorKind, catch_up::Step,
     },
     wake::OutboxName,
 };
 use async_trait::async_trait;
 use chrono::{DateTime, Utc};
 use parking_lot::Mutex;
-use std::{collections::BTreeSet, future::pending, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    future::pending,
+    sync::Arc,
+    time::Duration,
+};
 use tokio::sync::Notify;
 
 /// A point in a relay's pass at which a test can crash it.
@@ -25,6 +31,12 @@ use tokio::sync::Notify;
 pub enum FaultPoint {
     /// After rows are claimed, before a handler runs.
     AfterClaim,
+    /// After the call of a `Step` or of a handler with `AtMostOnce` is recorded, before it is made.
+    BeforeCall,
+    /// After such a call has returned, before its result is stored.
+    AfterCall,
+    /// After the result of such a call is stored. A handler with a `Step` hasn't got it yet.
+    AfterResult,
     /// After a handler has succeeded and committed its own transaction, if it has one, but before the relay sees the
     /// result.
     AfterHandler,
@@ -78,6 +90,9 @@ pub(super) fn faulty_handler(run: Arc<ErasedHandler>, faults: Arc<Faults>) -> Ar
 pub(super) struct FaultyStore<S> {
     pub(super) store: Arc<S>,
     pub(super) faults: Arc<Faults>,
+    /// The time after which a stored occurrence gets no successor. Otherwise each retry of a drain could move the clock to a
+    /// further occurrence, without an end.
+    pub(super) schedules_end: DateTime<Utc>,
 }
 
 #[async_trait]
@@ -155,12 +170,38 @@ impl<S: Inspect> OutboxStore for FaultyStore<S> {
         self.store.open_queue_keys(keys).await
     }
 
+    async fn next_handled(
+        &self,
+        handler: &str,
+        rows: &[(String, RowId)],
+    ) -> Result<BTreeMap<RowId, RowId>, StoreError> {
+        self.store.next_handled(handler, rows).await
+    }
+
+    async fn catch_up_step(&self, step: &mut Step) -> Result<(), StoreError> {
+        self.store.catch_up_step(step).await
+    }
+
     async fn correct_due_times(&self, now: Option<DateTime<Utc>>) -> Result<u64, StoreError> {
         self.store.correct_due_times(now).await
     }
 
+    async fn clock(&self) -> Result<DateTime<Utc>, StoreError> {
+        self.store.clock().await
+    }
+
     async fn change_effect(&self, change: &EffectChange<'_>) -> Result<Option<Effect>, StoreError> {
-        self.store.change_effect(change).await
+        let is_result = change.to.is_some_and(|to| to.has_result() || to.state == EffectState::Done);
+        if is_result {
+            self.faults.reached(FaultPoint::AfterCall).await;
+        }
+        let stored = self.store.change_effect(change).await?;
+        if is_result {
+            self.faults.reached(FaultPoint::AfterResult).await;
+        } else if change.from.is_none() && change.to.is_some() {
+            self.faults.reached(FaultPoint::BeforeCall).await;
+        }
+        Ok(stored)
     }
 
     fn origin(&self) -> Origin {
@@ -172,6 +213,10 @@ impl<S: Inspect> OutboxStore for FaultyStore<S> {
     }
 
     async fn advance_schedule(&self, advance: &ScheduleAdvance<'_>) -> Result<bool, StoreError> {
+        let cursor = advance.from.and_then(|cursor| serde_json::from_str::<Cursor>(cursor).ok());
+        if advance.replaces.is_none() && cursor.is_some_and(|cursor| cursor.due > self.schedules_end) {
+            return Ok(false);
+        }
         self.store.advance_schedule(advance).await
     }
 
@@ -220,14 +265,8 @@ impl<S: Inspect> OutboxStore for FaultyStore<S> {
         Err(not_in_passes("take permits"))
     }
 
-    /// Declined: only a running relay finishes a catch-up.
-    async fn catch_up_step(&self, _: &mut Step) -> Result<(), StoreError> {
-        Err(not_in_passes("finish a catch-up"))
-    }
-
-    /// Declined: only the tools of operators call it.
-    async fn unfinished_rows(&self, _: MessageId) -> Result<Vec<(RowId, EventName)>, StoreError> {
-        Ok(Vec::new())
+    async fn unfinished_rows(&self, message: MessageId) -> Result<Vec<(RowId, EventName)>, StoreError> {
+        self.store.unfinished_rows(message).await
     }
 
     async fn find(&self, id: MessageId) -> Result<Option<OutboxRow>, StoreError> {

@@ -44,6 +44,7 @@ mod raised;
 mod relay;
 pub(crate) mod side_work;
 mod stored;
+mod waiting;
 
 pub use crate::store_rules::HistoryEntry;
 pub use broker::{MemoryBroker, MemorySubscription};

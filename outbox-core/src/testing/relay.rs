@@ -4,37 +4,36 @@ use super::{
     FaultPoint, Inspect, Stored,
     fault::{Faults, FaultyStore, faulty_handler},
     side_work::{SideStep, SideWork},
+    waiting::{Upcoming, Waits, is_future_occurrence, is_scheduled, keep_own_deliveries},
 };
 use crate::{
+    clock::after,
     consume::{InboundStore, PositionChange},
     event::{OutboxEvent, round_trip_warning},
     observe::Observers,
     raise::Envelope,
     relay::{PassReport, Relay, RelayConfig},
-    router::{Router, recurring::SCHEDULE_HEADER},
-    row::{OutboxRow, Status},
-    store::delivery::take_handler,
+    router::Router,
+    row::{ErrorClass, OutboxRow, Status},
+    test_clock::TestClock,
 };
 use chrono::{DateTime, TimeDelta, Utc};
-use std::{fmt, sync::Arc, time::Duration};
-use tokio::{
-    task::yield_now,
-    time::{Instant, timeout},
-};
+use std::{cmp::Reverse, fmt, sync::Arc, time::Duration};
+use tokio::{task::yield_now, time::timeout};
 
-/// The maximum number of relay passes in one call of `drain`.
+/// The maximum number of relay passes in one call of `drain`, and at one time of a span.
 const MAX_PASSES: u32 = 10_000;
-/// The number of passes without progress after which `drain` stops advancing the clock for rows that wait for an
-/// unavailable or paused handler.
-const MAX_WAITING_PASSES: u32 = 20;
 /// The longest wait for a relay's tasks to end after a simulated crash.
 const TASK_EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs a relay pass by pass, with a clock that the test controls, and simulates crashes.
 ///
-/// The clock runs in real time, and [`advance`](Self::advance) and [`drain`](Self::drain) put it forward. So backoffs,
-/// due times and leases pass without waiting. `handler_timeout` is measured in real time, or in tokio's if the test has
-/// paused that.
+/// The clock runs in real time, and [`advance`](Self::advance), [`drain`](Self::drain) and [`run_for`](Self::run_for) put it
+/// forward. So backoffs, due times and leases pass without waiting. `handler_timeout` is measured in real time, or in tokio's if
+/// the test has paused that.
+///
+/// All test relays of a Tokio runtime share one clock, which ends with the last of them. Events that are raised or stored in
+/// that runtime get its time, so each test needs a runtime of its own, as `#[tokio::test]` provides.
 ///
 /// Each pass uses a new relay, so circuit breakers are reset between passes, and nothing is purged.
 pub struct TestRelay<S> {
@@ -42,8 +41,7 @@ pub struct TestRelay<S> {
     router: Router,
     config: RelayConfig,
     observers: Observers,
-    started: (DateTime<Utc>, Instant),
-    ahead: TimeDelta,
+    clock: Arc<TestClock>,
     faults: Arc<Faults>,
     side_work: Option<SideWork>,
 }
@@ -57,7 +55,7 @@ pub enum PassResult {
     Crashed,
 }
 
-/// The result of [`TestRelay::drain`].
+/// The result of [`TestRelay::drain`], [`TestRelay::drain_due`] and [`TestRelay::run_for`].
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct DrainReport {
@@ -70,17 +68,19 @@ pub struct DrainReport {
     /// The rows that `drain` couldn't finish, in the outbox and in per-handler queues: dead letters, rows without a
     /// handler, and rows whose handlers stay unavailable or paused.
     pub left: Stored,
+    /// The rows whose `give_up_after` ended during these passes, before they were handled.
+    pub expired: Stored,
     /// Warnings about handlers that [can lose an aggregate's order](Router::order_warnings), and about routed events
     /// raised in this process that don't survive a serialization round trip, and about incomplete backfills. The drain also prints them.
     pub warnings: Vec<String>,
 }
 
 impl DrainReport {
-    /// Asserts that no rows are left.
+    /// Asserts that no rows are left, and that none has expired.
     ///
     /// # Panics
     ///
-    /// If rows are left. The message shows them.
+    /// If rows are left or have expired. The message shows them.
     #[track_caller]
     pub fn assert_all_dispatched(&self) {
         let Self { passes, left, .. } = self;
@@ -88,6 +88,12 @@ impl DrainReport {
             left.rows().is_empty(),
             "expected no rows to be left after {passes} passes, but found {left}"
         );
+        self.assert_none_expired();
+    }
+
+    #[track_caller]
+    fn assert_none_expired(&self) {
+        assert!(self.report.too_late == 0, "expected no event to expire, but found {}", self.expired);
     }
 
     /// Asserts that there are no [`warnings`](Self::warnings).
@@ -108,12 +114,13 @@ impl DrainReport {
     ///
     /// # Panics
     ///
-    /// If their number differs or other rows are left.
+    /// If their number differs, or other rows are left or have expired.
     #[track_caller]
     pub fn assert_dead(&self, count: usize) {
         let Self { passes, left, .. } = self;
         let only_dead = left.count(Status::Dead) == count && left.rows().len() == count;
         assert!(only_dead, "expected {count} dead letters after {passes} passes, but found {left}");
+        self.assert_none_expired();
     }
 }
 
@@ -131,8 +138,7 @@ impl<S: Inspect> TestRelay<S> {
             router,
             config,
             observers,
-            started: (Utc::now(), Instant::now()),
-            ahead: TimeDelta::zero(),
+            clock: TestClock::shared(),
             faults: Arc::default(),
             side_work: None,
         }
@@ -164,15 +170,15 @@ impl<S: Inspect> TestRelay<S> {
 
     /// The current time of the test clock.
     pub fn now(&self) -> DateTime<Utc> {
-        // Rows are timestamped by the system clock, which can be adjusted while a test runs.
-        (self.started.0 + self.started.1.elapsed()).max(Utc::now()) + self.ahead
+        self.clock.now()
     }
 
-    /// Puts the clock forward, by at most 1,000 years in total: database timestamps have an upper limit.
+    /// Puts the clock forward, by at most 1,000 years in total: database timestamps have an upper limit. Nothing is delivered
+    /// meanwhile, as in an outage.
     pub fn advance(&mut self, by: Duration) {
-        const MAX_ADVANCE: TimeDelta = TimeDelta::days(365 * 1_000);
-        let by = TimeDelta::from_std(by).unwrap_or(MAX_ADVANCE).min(MAX_ADVANCE);
-        self.ahead = (self.ahead + by).min(MAX_ADVANCE);
+        // The relay may have been created outside the runtime.
+        self.clock.install();
+        self.clock.set_ahead(self.clock.ahead_after(by));
     }
 
     /// Crashes the relay when the next pass reaches this point, as if its process had died: nothing is marked or
@@ -187,14 +193,15 @@ impl<S: Inspect> TestRelay<S> {
     ///
     /// If the relay cannot start or the store fails.
     pub async fn pass(&mut self) -> PassResult {
-        self.pass_with(&self.router).await
+        self.pass_with(DateTime::<Utc>::MAX_UTC).await
     }
 
-    async fn pass_with(&self, router: &Router) -> PassResult {
+    async fn pass_with(&self, schedules_end: DateTime<Utc>) -> PassResult {
+        self.clock.install();
         // Each task of the pass holds a clone, so the count shows when all have ended.
         let faults = self.faults.clone();
         let alive = Arc::new(());
-        let router = router.with_handlers(|run| {
+        let router = self.router.with_handlers(|run| {
             let run = faulty_handler(run, faults.clone());
             let alive = alive.clone();
             Arc::new(move |call| {
@@ -202,7 +209,7 @@ impl<S: Inspect> TestRelay<S> {
                 run(call)
             })
         });
-        let store = FaultyStore { store: self.store.clone(), faults: self.faults.clone() };
+        let store = FaultyStore { store: self.store.clone(), faults: self.faults.clone(), schedules_end };
         let relay =
             Relay::new(store, router).with_config(self.config.clone()).with_observers(self.observers.clone());
         let passed = tokio::select! {
@@ -227,10 +234,11 @@ impl<S: Inspect> TestRelay<S> {
     /// Runs passes until all rows are finished. When nothing is due, it puts the clock forward to the next retry, due
     /// time or end of a lease. After a crash it continues with the next pass.
     ///
-    /// It ends when each row is dispatched, dead, without a handler, or waits for an unavailable or paused one; or after
-    /// 10,000 passes. [`DrainReport::left`] contains the remaining rows.
+    /// It ends when each row is dispatched, dead, without a handler, or has waited for an hour for an unavailable or paused
+    /// one; or after 10,000 passes. [`DrainReport::left`] contains the remaining rows.
     ///
-    /// It ignores the next occurrence of a recurring event, because there always is one. [`advance`](Self::advance) makes that due.
+    /// It delivers the occurrences of recurring events that are due when it begins, but doesn't wait for the next one, because there
+    /// always is one. [`run_for`](Self::run_for) follows a schedule.
     ///
     /// It also finishes the started runs of the options' backfills, regardless of their rates. A run that has to wait, or has left
     /// out rows, is among the [warnings](DrainReport::warnings).
@@ -239,47 +247,91 @@ impl<S: Inspect> TestRelay<S> {
     ///
     /// If the relay cannot start or the store fails.
     pub async fn drain(&mut self) -> DrainReport {
-        let mut passes = 0;
-        let mut crashes = 0;
-        let mut waits = 0;
-        let mut is_stuck = false;
+        self.run(None).await
+    }
+
+    /// As [`drain`](Self::drain), but it handles only what is due, and doesn't put the clock forward. Events that are scheduled for
+    /// later don't count as [left](DrainReport::left), but those that wait for a retry do.
+    ///
+    /// # Panics
+    ///
+    /// If the relay cannot start or the store fails.
+    pub async fn drain_due(&mut self) -> DrainReport {
+        self.run_for(Duration::ZERO).await
+    }
+
+    /// Puts the clock forward by `span`, and stops at each scheduled event, occurrence, retry and end of a lease on the way, to handle
+    /// what is due. The result is as for [`drain_due`](Self::drain_due).
+    ///
+    /// It ends early if 10,000 passes don't finish what is due at one time.
+    ///
+    /// # Panics
+    ///
+    /// If the relay cannot start or the store fails.
+    pub async fn run_for(&mut self, span: Duration) -> DrainReport {
+        self.run(Some(span)).await
+    }
+
+    /// Runs passes for a span of time, or until nothing is left.
+    async fn run(&self, span: Option<Duration>) -> DrainReport {
+        let schedules_end = after(self.now(), span.unwrap_or_default());
+        // Real time passes too, and isn't part of the span. Otherwise an event of the first pass, delayed by the span, would miss it.
+        let last_ahead = span.map(|span| self.clock.ahead_after(span));
+        let (mut passes, mut last_pass, mut crashes) = (0, MAX_PASSES, 0);
+        let mut waits = Waits::default();
         let mut sum = PassReport::default();
-        // Otherwise each retry could move the clock to a further occurrence, without an end.
-        let without_recurring = self.router.without_recurring();
         loop {
             passes += 1;
-            let before = self.now();
-            let router = if passes == 1 { &self.router } else { &without_recurring };
-            let claimed = match self.pass_with(router).await {
+            let (now, ahead) = (self.now(), self.clock.ahead());
+            let has_claimed = match self.pass_with(schedules_end).await {
                 PassResult::Crashed => {
                     crashes += 1;
                     true
                 }
                 PassResult::Done(report) => {
                     sum.add(&report);
-                    let finished = report.dispatched + report.dead + report.too_late + report.retried;
-                    waits = if finished > 0 { 0 } else { waits + u32::from(report.waiting > 0) };
-                    is_stuck |= waits == MAX_WAITING_PASSES;
-                    report.claimed + report.dead > if is_stuck { report.waiting } else { 0 }
+                    waits.record(&report, now)
                 }
             };
             let side = match &self.side_work {
-                Some(step) if !claimed || passes == MAX_PASSES => step(self.router.routes().to_vec()).await,
+                Some(step) if !has_claimed || passes == last_pass => {
+                    step(self.router.routes().to_vec()).await
+                }
                 _ => SideStep::default(),
             };
-            let claimed = claimed || side.has_advanced;
-            let mut rows = self.rows().await;
-            rows.retain(|row| !is_future_occurrence(row, before));
-            let next = if claimed { None } else { next_due(&rows, before, is_stuck) };
-            if let Some(due) = next {
-                self.ahead += (due - self.now()).max(TimeDelta::zero());
+            let continues = has_claimed
+                || side.has_advanced
+                || self.wait_for(&waits.upcoming(&*self.store, &self.router, now).await, last_ahead);
+            if span.is_some() && self.clock.ahead() > ahead {
+                last_pass = passes + MAX_PASSES;
             }
-            if (!claimed && next.is_none()) || passes == MAX_PASSES {
-                let left = rows.into_iter().filter(is_unresolved).collect();
-                let warnings = self.print_warnings(side.warnings);
-                return DrainReport { passes, crashes, report: sum, left: Stored::new(left), warnings };
+            if !continues || passes == last_pass {
+                let is_for_later = if span.is_some() { is_scheduled } else { is_future_occurrence };
+                let rows = self.rows().await;
+                let left = rows.iter().filter(|row| is_unresolved(row) && !is_for_later(row, now));
+                return DrainReport {
+                    passes,
+                    crashes,
+                    report: sum,
+                    left: Stored::new(left.cloned().collect()),
+                    expired: last_expired(rows, sum.too_late),
+                    warnings: self.print_warnings(side.warnings),
+                };
             }
         }
+    }
+
+    /// Puts the clock forward to the next pass, at most until it is `last_ahead` of real time. Returns whether there is such a pass.
+    fn wait_for(&self, upcoming: &Upcoming, last_ahead: Option<TimeDelta>) -> bool {
+        let rest = last_ahead.map(|last| (last - self.clock.ahead()).max(TimeDelta::zero()));
+        let is_awaited =
+            |next: &DateTime<Utc>| rest.map_or(upcoming.has_work, |rest| *next <= self.now() + rest);
+        match (upcoming.next.filter(is_awaited).or(upcoming.stored_ahead), last_ahead) {
+            (Some(next), _) => self.clock.advance_to(next),
+            (None, Some(last)) if last > self.clock.ahead() => self.clock.set_ahead(last),
+            (None, _) => return false,
+        }
+        true
     }
 
     #[allow(clippy::print_stderr)] // Most tests have no subscriber for the log.
@@ -299,10 +351,7 @@ impl<S: Inspect> TestRelay<S> {
         let deliveries = self.store.all_deliveries().await;
         let mut deliveries =
             deliveries.unwrap_or_else(|error| panic!("the deliveries cannot be read: {error}"));
-        deliveries.retain_mut(|row| {
-            take_handler(&mut row.envelope)
-                .is_some_and(|id| self.router.subscribers().any(|own| own.id == id))
-        });
+        keep_own_deliveries(&mut deliveries, &self.router);
         [Stored::of(&*self.store).await.rows(), &deliveries].concat()
     }
 }
@@ -331,23 +380,13 @@ impl<S: Inspect + InboundStore> TestRelay<S> {
     }
 }
 
-/// Returns the earliest due time or lease expiry later than `after`. With `is_stuck`, rows that wait for an unavailable
-/// or paused handler are ignored.
-fn next_due(rows: &[OutboxRow], after: DateTime<Utc>, is_stuck: bool) -> Option<DateTime<Utc>> {
-    let live = rows.iter().filter(|row| row.finished_at.is_none() && !(is_stuck && is_waiting(row)));
-    let due = live.map(|row| row.lease.as_ref().map_or(row.available_at, |lease| lease.expires_at));
-    due.filter(|due| *due > after).min()
-}
-
-/// Whether an unclaimed row waits for an unavailable or paused handler, judging by its last error. A non-retryable
-/// error counts too, because it can come from another handler of the same row.
-fn is_waiting(row: &OutboxRow) -> bool {
-    let class = row.last_error.as_ref().map(|(class, _)| class);
-    row.lease.is_none() && class.is_some_and(|class| class.uses_no_attempt() || class.is_final())
-}
-
-fn is_future_occurrence(row: &OutboxRow, now: DateTime<Utc>) -> bool {
-    row.claims == 0 && row.available_at > now && row.envelope.headers.contains_key(SCHEDULE_HEADER)
+/// Returns the `count` rows that have expired last.
+fn last_expired(mut rows: Vec<OutboxRow>, count: u64) -> Stored {
+    rows.retain(|row| matches!(row.last_error, Some((ErrorClass::TooLate, _))));
+    rows.sort_by_key(|row| Reverse(row.finished_at));
+    rows.truncate(usize::try_from(count).unwrap_or(usize::MAX));
+    rows.sort_by_key(|row| row.id);
+    Stored::new(rows)
 }
 
 fn is_unresolved(row: &OutboxRow) -> bool {
@@ -359,7 +398,7 @@ impl<S> fmt::Debug for TestRelay<S> {
         f.debug_struct("TestRelay")
             .field("router", &self.router)
             .field("config", &self.config)
-            .field("ahead", &self.ahead)
+            .field("ahead", &self.clock.ahead())
             .finish_non_exhaustive()
     }
 }

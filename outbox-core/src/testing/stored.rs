@@ -7,9 +7,10 @@ use super::{
 use crate::{
     event::OutboxEvent,
     row::{OutboxRow, Status},
-    store::{OutboxStore, StoreError},
+    store::{OutboxStore, StoreError, delivery::Table},
 };
 use async_trait::async_trait;
+use chrono::{DateTime, Utc};
 use std::fmt;
 
 /// A store whose rows tests can read: [`MemoryStore`], and `SeaOrmStore` with the feature `testing` of `outbox-seaorm`.
@@ -29,6 +30,19 @@ pub trait Inspect: OutboxStore {
     ///
     /// As [`all_rows`](Self::all_rows).
     async fn all_deliveries(&self) -> Result<Vec<OutboxRow>, StoreError>;
+
+    /// Returns the first `limit` unfinished rows of a table that wait beyond `after`, earliest first. A claimed row waits for the
+    /// end of its lease, and any other for its `available_at`. The ids are those of that table.
+    ///
+    /// # Errors
+    ///
+    /// As [`all_rows`](Self::all_rows).
+    async fn waiting_rows(
+        &self,
+        table: Table,
+        after: DateTime<Utc>,
+        limit: u32,
+    ) -> Result<Vec<OutboxRow>, StoreError>;
 }
 
 #[async_trait]
@@ -39,6 +53,15 @@ impl Inspect for MemoryStore {
 
     async fn all_deliveries(&self) -> Result<Vec<OutboxRow>, StoreError> {
         Ok(self.deliveries())
+    }
+
+    async fn waiting_rows(
+        &self,
+        table: Table,
+        after: DateTime<Utc>,
+        limit: u32,
+    ) -> Result<Vec<OutboxRow>, StoreError> {
+        Ok(self.waiting(table, after, limit as usize))
     }
 }
 

@@ -5,12 +5,13 @@ use syn::{DeriveInput, Field, LitStr, Path, parse_quote};
 
 use crate::internals::attribute::AttributeSpec;
 use crate::internals::ctxt::Ctxt;
+use crate::internals::headers::ColumnHeaders;
 use crate::internals::names::AGGREGATE_NAME;
 use crate::internals::setting::Single;
-use crate::internals::symbol::{AGGREGATE, CRATE, EVENTS, NAME, NUMBERED, ROOT, TABLES, VERSION};
+use crate::internals::symbol::{AGGREGATE, CRATE, EVENTS, HEADERS, NAME, NUMBERED, ROOT, TABLES, VERSION};
 
 const ATTRIBUTE: AttributeSpec =
-    AttributeSpec { name: AGGREGATE, keys: &[NAME, TABLES, VERSION, NUMBERED, CRATE] };
+    AttributeSpec { name: AGGREGATE, keys: &[NAME, TABLES, VERSION, NUMBERED, HEADERS, CRATE] };
 
 const FIELD_ATTRIBUTE: AttributeSpec = AttributeSpec { name: AGGREGATE, keys: &[ROOT, EVENTS] };
 
@@ -23,6 +24,7 @@ pub(super) struct Attrs<'a> {
     /// The version column of the aggregate's root entity. Each save increments the column.
     pub(super) version: Single<Ident>,
     pub(super) numbered: Single<()>,
+    pub(super) headers: Single<ColumnHeaders>,
     krate: Single<Path>,
 }
 
@@ -34,11 +36,13 @@ impl<'a> Attrs<'a> {
             tables: Single::new(),
             version: Single::new(),
             numbered: Single::new(),
+            headers: Single::new(),
             krate: Single::new(),
         };
         attrs.aggregate = ATTRIBUTE.read(cx, &input.attrs, |setting| match setting.key {
             NAME => attrs.name.set(cx, setting, setting.name(&AGGREGATE_NAME)),
             TABLES => attrs.tables.set(cx, setting, setting.value(&["path::to::TABLE_NAMES"])),
+            HEADERS => attrs.headers.set(cx, setting, ColumnHeaders::parse(setting)),
             VERSION => attrs.version.set(cx, setting, setting.value(&["column"])),
             NUMBERED => attrs.numbered.set(cx, setting, setting.flag()),
             _ => attrs.krate.set(cx, setting, setting.krate()),

@@ -8,6 +8,7 @@ use super::attr::{Attrs, Role, role};
 use super::types;
 use crate::internals::builtin::{all_attributes, allow_deprecated};
 use crate::internals::ctxt::Ctxt;
+use crate::internals::headers::ColumnHeaders;
 use crate::internals::names::kebab;
 
 /// The input of `#[derive(Aggregate)]`, after its fields have been validated.
@@ -18,6 +19,7 @@ pub(super) struct Aggregate<'a> {
     pub(super) tables: Option<Path>,
     pub(super) version: Option<Ident>,
     pub(super) is_numbered: bool,
+    pub(super) headers: Option<ColumnHeaders>,
     pub(super) krate: Path,
     pub(super) allow_deprecated: Option<TokenStream>,
     pub(super) parts: Parts<'a>,
@@ -59,6 +61,7 @@ pub(super) fn check<'a>(cx: &Ctxt, input: &'a DeriveInput, attrs: Attrs<'_>) -> 
         tables: attrs.tables.into_value(),
         version: attrs.version.into_value(),
         is_numbered: attrs.numbered.get().is_some(),
+        headers: attrs.headers.into_value(),
         krate,
         allow_deprecated: allow_deprecated(all_attributes(input)),
         parts: parts?,

@@ -1,11 +1,12 @@
 //! The generated code of an aggregate.
 
-use proc_macro2::TokenStream;
+use proc_macro2::{Ident, TokenStream};
 use quote::{quote, quote_spanned};
 use syn::{ext::IdentExt as _, spanned::Spanned as _};
 
 use super::check::{Aggregate, name};
 use super::save;
+use crate::internals::headers::ColumnHeaders;
 use crate::internals::span::{generated, generated_at};
 
 pub(super) fn expand(aggregate: &Aggregate<'_>) -> TokenStream {
@@ -14,13 +15,14 @@ pub(super) fn expand(aggregate: &Aggregate<'_>) -> TokenStream {
     let new = new(aggregate);
     let events = events(aggregate);
     let save = save::methods(aggregate);
+    let header_fields = aggregate.headers.as_ref().map(|headers| headers.check_fields(aggregate.parts.model));
     let agrees = quote_spanned! {generated_at(ident.span())=>
         #[allow(unused_imports)]
         use __o::WithoutEntity as _;
 
         ::core::assert!(
             __o::Settings::<#ident>::AGREE,
-            "the aggregate and the `OutboxEntity` of its root differ in name, tables, version column or numbering, so their events would lose their order; make them equal"
+            "the aggregate and the `OutboxEntity` of its root differ in name, tables, version column, numbering or headers, so their events would lose their order or a header; make them equal"
         );
     };
     quote! {
@@ -30,6 +32,7 @@ pub(super) fn expand(aggregate: &Aggregate<'_>) -> TokenStream {
 
             #traits
             #agrees
+            #header_fields
 
             __o::inventory::submit!(__o::on_save::RegisteredAggregate::of::<#ident>());
 
@@ -55,18 +58,8 @@ fn traits(aggregate: &Aggregate<'_>) -> TokenStream {
             const NUMBERED: bool = true;
         )
     });
-    let version = version.as_ref().map(|column| {
-        let text = column.unraw().to_string();
-        let span = generated_at(column.span());
-        let number = quote_spanned!(span=> __o::version_number(saved.#column));
-        quote! {
-            const VERSION_COLUMN: __o::Option<&'static str> = __o::Some(#text);
-
-            fn version(saved: &Self::Model) -> __o::Option<i64> {
-                #number
-            }
-        }
-    });
+    let version = version.as_ref().map(version_items);
+    let headers = aggregate.headers.as_ref().map(ColumnHeaders::constant);
     let save = save::trait_methods(aggregate);
     let from = quote_spanned!(generated_at(model.span())=> __o::IntoActiveModel::into_active_model(model));
     quote! {
@@ -109,7 +102,22 @@ fn traits(aggregate: &Aggregate<'_>) -> TokenStream {
             const TABLES: __o::TableNames = #tables;
             #version
             #numbered
+            #headers
             #save
+        }
+    }
+}
+
+/// Generates the items of the `Aggregate` trait for a version column.
+fn version_items(column: &Ident) -> TokenStream {
+    let text = column.unraw().to_string();
+    let span = generated_at(column.span());
+    let number = quote_spanned!(span=> __o::version_number(saved.#column));
+    quote! {
+        const VERSION_COLUMN: __o::Option<&'static str> = __o::Some(#text);
+
+        fn version(saved: &Self::Model) -> __o::Option<i64> {
+            #number
         }
     }
 }

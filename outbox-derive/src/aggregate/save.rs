@@ -14,6 +14,9 @@ pub(super) fn trait_methods(aggregate: &Aggregate<'_>) -> TokenStream {
     let events = aggregate.parts.events;
     let model = aggregate.parts.model;
     let span = generated_at(aggregate.parts.root_ty.span());
+    let reload = aggregate.headers.as_ref().map(|_| {
+        quote_spanned!(span=> let deleted = __o::reload_header_columns::<Self>(tx, &root, deleted).await?;)
+    });
     // These methods are resolved on the type of the root, so they run the hooks of an `ActiveModel` and save the
     // children of an `ActiveModelEx`. For a loaded root, `Save` calls SeaORM's `save` and not `update`: an
     // `ActiveModelEx` applies the same operation to its children, and updating a new child fails. A deleted row can't
@@ -25,6 +28,7 @@ pub(super) fn trait_methods(aggregate: &Aggregate<'_>) -> TokenStream {
             __o::Operation::Save => root.save(tx).await?.try_into_model()?,
             __o::Operation::Delete => {
                 let deleted = root.clone().try_into_model()?;
+                #reload
                 __o::require_deleted::<Self>(&root.delete(tx).await?)?;
                 deleted
             }

@@ -5,6 +5,7 @@ pub(crate) mod builtin;
 pub(crate) mod ctxt;
 pub(crate) mod duration;
 pub(crate) mod function;
+pub(crate) mod headers;
 pub(crate) mod message;
 pub(crate) mod names;
 pub(crate) mod setting;

@@ -29,6 +29,7 @@ pub(crate) const DRAFT: Symbol = Symbol("draft");
 pub(crate) const ENTITY: Symbol = Symbol("entity");
 pub(crate) const EVENTS: Symbol = Symbol("events");
 pub(crate) const GIVE_UP_AFTER: Symbol = Symbol("give_up_after");
+pub(crate) const HEADERS: Symbol = Symbol("headers");
 pub(crate) const ID: Symbol = Symbol("id");
 pub(crate) const INDEPENDENT: Symbol = Symbol("independent");
 pub(crate) const MAX_RUNNING: Symbol = Symbol("max_running");

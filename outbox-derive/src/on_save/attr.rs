@@ -6,15 +6,16 @@ use syn::{ExprPath, LitStr, Path, Token, parse_quote};
 
 use crate::internals::attribute::AttributeSpec;
 use crate::internals::ctxt::Ctxt;
+use crate::internals::headers::ColumnHeaders;
 use crate::internals::names::AGGREGATE_NAME;
 use crate::internals::setting::Single;
 use crate::internals::symbol::{
-    ACCEPT_CASCADES, CRATE, ENTITY, NAME, NUMBERED, ON_SAVE, TABLES, UNIQUE_ID, VERSION,
+    ACCEPT_CASCADES, CRATE, ENTITY, HEADERS, NAME, NUMBERED, ON_SAVE, TABLES, UNIQUE_ID, VERSION,
 };
 
 const ATTRIBUTE: AttributeSpec = AttributeSpec {
     name: ON_SAVE,
-    keys: &[NAME, ENTITY, VERSION, TABLES, NUMBERED, UNIQUE_ID, ACCEPT_CASCADES, CRATE],
+    keys: &[NAME, ENTITY, VERSION, TABLES, NUMBERED, HEADERS, UNIQUE_ID, ACCEPT_CASCADES, CRATE],
 };
 
 /// The parsed settings of an `#[on_save(…)]` attribute. An invalid or missing setting has no value.
@@ -26,6 +27,7 @@ pub(super) struct Attrs {
     pub(super) tables: Single<Path>,
     pub(super) version: Single<Ident>,
     pub(super) numbered: Single<()>,
+    pub(super) headers: Single<ColumnHeaders>,
     pub(super) unique_id: Single<()>,
     pub(super) accept_cascades: Single<()>,
     krate: Single<Path>,
@@ -48,6 +50,7 @@ impl Attrs {
             tables: Single::new(),
             version: Single::new(),
             numbered: Single::new(),
+            headers: Single::new(),
             unique_id: Single::new(),
             accept_cascades: Single::new(),
             krate: Single::new(),
@@ -56,6 +59,7 @@ impl Attrs {
             NAME => attrs.name.set(cx, setting, setting.name(&AGGREGATE_NAME)),
             ENTITY => attrs.entity.set(cx, setting, setting.value(&["path::to::module"])),
             TABLES => attrs.tables.set(cx, setting, setting.value(&["path::to::TABLE_NAMES"])),
+            HEADERS => attrs.headers.set(cx, setting, ColumnHeaders::parse(setting)),
             VERSION => attrs.version.set(cx, setting, setting.value(&["column"])),
             UNIQUE_ID => attrs.unique_id.set(cx, setting, setting.flag()),
             ACCEPT_CASCADES => attrs.accept_cascades.set(cx, setting, setting.flag()),

@@ -8,6 +8,7 @@ use syn::{ExprPath, FnArg, GenericArgument, ItemImpl, LitStr, Path, PathArgument
 use super::attr::Attrs;
 use crate::internals::ctxt::Ctxt;
 use crate::internals::function::parse_impl;
+use crate::internals::headers::ColumnHeaders;
 use crate::internals::span::generated_at;
 use crate::internals::types::path_of;
 
@@ -38,6 +39,7 @@ pub(super) struct Settings {
     pub(super) tables: Option<Path>,
     pub(super) version: Option<Ident>,
     pub(super) is_numbered: bool,
+    pub(super) headers: Option<ColumnHeaders>,
 }
 
 impl OnSave {
@@ -168,7 +170,8 @@ fn on_block(cx: &Ctxt, mut attrs: Attrs, block: ItemImpl) -> Option<OnSave> {
     let has_settings = attrs.name.is_given()
         || attrs.tables.is_given()
         || attrs.version.is_given()
-        || attrs.numbered.is_given();
+        || attrs.numbered.is_given()
+        || attrs.headers.is_given();
     Some(OnSave {
         item: None,
         alias: None,
@@ -193,5 +196,6 @@ fn settings(cx: &Ctxt, attrs: Attrs) -> Settings {
         tables: attrs.tables.into_value(),
         version: attrs.version.into_value(),
         is_numbered: attrs.numbered.is_given(),
+        headers: attrs.headers.into_value(),
     }
 }

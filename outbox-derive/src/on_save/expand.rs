@@ -9,6 +9,7 @@ use syn::{Attribute, ImplItem, Path};
 use super::check::{OnSave, Settings};
 use super::{methods, unique};
 use crate::internals::builtin::conditions;
+use crate::internals::headers::ColumnHeaders;
 use crate::internals::span::generated_at;
 
 const HOOKS: [&str; 4] = ["before_save", "after_save", "before_delete", "after_delete"];
@@ -102,7 +103,10 @@ fn as_own_hook(item: &ImplItem) -> ImplItem {
     item
 }
 
-fn entity(on_save: &OnSave, Settings { name, tables, version, is_numbered }: &Settings) -> TokenStream {
+fn entity(
+    on_save: &OnSave,
+    Settings { name, tables, version, is_numbered, headers }: &Settings,
+) -> TokenStream {
     let entity = on_save.path("Entity");
     let model = on_save.path("Model");
     let tables = tables.as_ref().map(|tables| quote!(const TABLES: __o::TableNames = #tables;));
@@ -115,15 +119,19 @@ fn entity(on_save: &OnSave, Settings { name, tables, version, is_numbered }: &Se
             const _: fn(#model) -> __o::Option<i64> = |model| __o::version_number(model.#column);
         }
     });
+    let header_fields = headers.as_ref().map(|headers| headers.check_fields(&model));
+    let headers = headers.as_ref().map(ColumnHeaders::constant);
     quote! {
         impl __o::OutboxEntity for #entity {
             const NAME: &'static str = #name;
             const NUMBERED: bool = #is_numbered;
             #tables
             #column
+            #headers
         }
 
         #check
+        #header_fields
     }
 }
 

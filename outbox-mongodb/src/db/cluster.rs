@@ -5,7 +5,7 @@
 
 use super::{Db, NAMESPACE_NOT_FOUND, Name, Result, Time, code_of};
 use mongodb::bson::{Document, doc};
-use outbox_core::{StoreError, StoreErrorKind};
+use outbox_core::{StoreError, StoreErrorKind, spi::test_time};
 
 impl Db {
     /// Runs the `hello` command, which returns the clock and the state of the primary or of a router.
@@ -23,8 +23,8 @@ impl Db {
         Ok(self.is_sharded.get() == Some(&true))
     }
 
-    /// Returns `pinned` if it is set, and otherwise the current time of the primary that has the outbox. The result has
-    /// millisecond precision, like all stored times.
+    /// Returns `pinned` if it is set, and otherwise the time of a test's clock or of the primary that has the outbox. The result
+    /// has millisecond precision, like all stored times.
     pub(crate) async fn clock(&self, pinned: Option<Time>) -> Result<Time> {
         Ok(self.clock_and_shards(Name::Control, pinned).await?.0)
     }
@@ -36,6 +36,7 @@ impl Db {
         name: Name,
         pinned: Option<Time>,
     ) -> Result<(Time, Vec<String>)> {
+        let pinned = pinned.or_else(test_time);
         let parts = if pinned.is_none() && self.is_sharded().await? {
             self.parts_of(name).await?
         } else {

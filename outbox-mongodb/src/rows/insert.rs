@@ -11,7 +11,7 @@ use crate::{
 use mongodb::bson::doc;
 use outbox_core::{
     Envelope, OutboxRow, RowId,
-    spi::{delivery::Table, store_rules::new_row},
+    spi::{delivery::Table, store_rules::new_row, test_time},
 };
 use std::collections::BTreeSet;
 
@@ -32,6 +32,7 @@ pub(crate) async fn insert_events(tx: &Db, events: Vec<Envelope>) -> Result<Vec<
     }
     lock(tx, events.iter().filter_map(|event| event.ordering_key.as_deref()).collect()).await?;
     let (ids, now) = allocate_ids(tx, Table::Outbox, events.len()).await?;
+    let now = test_time().unwrap_or(now);
     let documents = ids.iter().zip(events).map(|(id, event)| document(*id, new_row(event, now))).collect();
     tx.insert(Name::Rows(Table::Outbox), documents).await.map(|()| ids)
 }

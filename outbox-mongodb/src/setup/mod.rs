@@ -50,6 +50,8 @@ pub(crate) mod index {
     pub(crate) const FAILING: &str = "failing";
     pub(crate) const FINISHED: &str = "finished";
     pub(crate) const RESOLVED: &str = "resolved";
+    /// The optional index of events by the id of their aggregate.
+    pub(crate) const AGGREGATE: &str = "aggregate";
     /// The index of failed attempts by row id.
     pub(crate) const ROW: &str = "row";
     /// The index on the timestamp by which a collection is purged.
@@ -249,6 +251,11 @@ async fn missing_index(db: &Db) -> Result<Option<String>> {
         }
     }
     Ok(None)
+}
+
+/// Whether the events have the index that `outbox doctor` offers.
+pub(crate) async fn has_aggregate_index(db: &Db) -> Result<bool> {
+    Ok(first_missing(db, Name::Rows(Table::Outbox), &[doc! { "name": index::AGGREGATE }]).await?.is_none())
 }
 
 /// Returns the name of the first of these indexes that a collection lacks.

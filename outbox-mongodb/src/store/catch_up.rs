@@ -10,18 +10,22 @@ use super::{
     purge, turns,
 };
 use crate::{
-    db::{Db, MAX_TRANSACTION_BYTES, Name, Result, Time, Update, back_off_after_conflict, is_cache_full},
+    db::{
+        Db, MAX_TRANSACTION_BYTES, Name, Query, Result, Time, Update, back_off_after_conflict, is_cache_full,
+        number,
+    },
     rows::{Fields, Stored, by_ids, copies_of, date, first_rows, lock, of_messages, read, unresolved},
     setup::index,
 };
-use mongodb::bson::doc;
+use mongodb::bson::{Document, doc};
 use outbox_core::{
     RowId, StoreErrorKind,
-    operate::HeaderFilter,
+    operate::HandlerState,
     spi::{
-        catch_up::{PastRow, Reached, Step},
+        MAX_CANDIDATES,
+        catch_up::{Job, PastRow, Reached, Step},
         delivery::{Table, queue_key, queue_name},
-        store_rules::{new_delivery, operated, past, past_row},
+        store_rules::{is_unhandled, new_delivery, operated, past, past_row},
     },
 };
 use std::{
@@ -40,6 +44,9 @@ const MARK_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often a catch-up (resending past events to a handler) checks whether the ordering keys that it waits for still
 /// have claimed rows.
 const MARK_POLL_INTERVAL: Duration = Duration::from_millis(25);
+
+/// How many pages of old rows the server passes over in one step. It does so while the step holds its ordering keys.
+const SCANNED_PAGES: i64 = 50;
 
 pub(super) async fn step(db: &Db, step: &mut Step) -> Result<()> {
     let started = Instant::now();
@@ -67,8 +74,12 @@ pub(super) async fn step(db: &Db, step: &mut Step) -> Result<()> {
 
 async fn try_step(db: &Db, mut step: Step) -> Result<Step> {
     let now = db.clock(step.now).await?;
-    let keys =
-        if step.dry_run { BTreeSet::new() } else { wanted_keys(&next_rows(db, &mut step).await?.1, &step) };
+    let scanned = i64::from(step.rows) * SCANNED_PAGES;
+    let keys = if step.dry_run {
+        BTreeSet::new()
+    } else {
+        wanted_keys(&next_rows(db, &mut step, scanned).await?.1, &step)
+    };
     let hold = Hold::begin(db, &step.job.handler, keys, now).await?;
     let began = Instant::now();
     // No relay works while the clock is pinned.
@@ -82,7 +93,7 @@ async fn try_step(db: &Db, mut step: Step) -> Result<Step> {
         {
             sleep(MARK_POLL_INTERVAL).await;
         }
-        db.try_transaction(|tx| apply_step(tx, step.clone(), &hold, now)).await
+        db.try_transaction(|tx| apply_step(tx, step.clone(), scanned, &hold, now)).await
     };
     let outcome = outcome.await;
     match &outcome {
@@ -99,7 +110,7 @@ fn wanted_keys(rows: &[PastRow], step: &Step) -> BTreeSet<String> {
     rows.iter().filter(|row| step.wants(row)).filter_map(|row| row.key.clone()).collect()
 }
 
-async fn apply_step(tx: Db, mut step: Step, hold: &Hold, now: Time) -> Result<Step> {
+async fn apply_step(tx: Db, mut step: Step, scanned: i64, hold: &Hold, now: Time) -> Result<Step> {
     let entry = control::id(CATCH_UP, &step.job.id);
     if step.is_stored
         && !tx.query(Name::Control, doc! { "_id": &entry, "token": &step.job.token }).exists().await?
@@ -110,14 +121,22 @@ async fn apply_step(tx: Db, mut step: Step, hold: &Hold, now: Time) -> Result<St
     if !step.is_stored && !step.dry_run {
         lock(&tx, [purge::LOCK].into()).await?;
     }
-    let (firsts, rows) = next_rows(&tx, &mut step).await?;
+    let (firsts, rows) = next_rows(&tx, &mut step, scanned).await?;
     let keys = wanted_keys(&rows, &step);
     let mut busy = claimed_keys(&tx, &keys).await?;
     // Keys without a hold count as busy: their rows were claimed after the step chose its keys.
     busy.extend(keys.difference(&hold.keys).cloned());
-    let mixed = mixed_keys(&tx, &step.job.handler, step.job.header.as_ref(), &keys).await?;
     let copies = deliveries_of(&tx, &step.job.handler, &firsts).await?;
-    let delivery = |id| copies.get(&id).and_then(|copies| copies.last()).map(|copy| past(&copy.row));
+    // The query reads past all deliveries of earlier steps.
+    let matters = |row: &&PastRow| step.wants(row) && (step.dry_run || copies.contains_key(&row.id));
+    let checked = rows.iter().filter(matters).filter_map(|row| row.key.clone()).collect();
+    let mixed = mixed_keys(&tx, &step.job, &checked).await?;
+    let delivery = |id| {
+        copies
+            .get(&id)
+            .and_then(|copies| copies.last())
+            .map(|copy| past(&copy.row).of_delivery(&copy.row.progress))
+    };
     let chosen = step.choose(&rows, &busy, &mixed, purge::deleted_until(&tx).await?, delivery);
     if !step.dry_run {
         let replaced = chosen.iter().filter_map(|id| copies.get(id)).flatten();
@@ -136,14 +155,82 @@ async fn apply_step(tx: Db, mut step: Step, hold: &Hold, now: Time) -> Result<St
 }
 
 /// Reads the next batch of past events to resend to a handler: their original rows and their current states. Lowers
-/// `step.rows` if the payloads are too large for one transaction.
-async fn next_rows(tx: &Db, step: &mut Step) -> Result<(Vec<Stored>, Vec<PastRow>)> {
-    let next = tx.query(
-        Name::Rows(Table::Outbox),
-        doc! { "_id": { "$gt": step.job.after.unwrap_or(0) }, "replay": 0 },
-    );
-    let mut firsts =
-        read(next.index(index::ID).sort(doc! { "_id": 1 }).limit(step.rows), Fields::WithoutPayload).await?;
+/// `step.rows` if the payloads are too large for one transaction, or if the next `scanned` rows have too few candidates.
+async fn next_rows(tx: &Db, step: &mut Step, scanned: i64) -> Result<(Vec<Stored>, Vec<PastRow>)> {
+    let size = step.rows;
+    let after = doc! { "_id": { "$gt": step.job.after.unwrap_or(0) }, "replay": 0 };
+    let page = read(in_order(tx, &after).limit(size), Fields::WithoutPayload).await?;
+    let page = with_states(tx, step, page).await?;
+    if step.needs_count(&page.1) {
+        let mut all = 0;
+        for query in candidates(tx, step.job.since, &doc! {}) {
+            all += query.limit(MAX_CANDIDATES).count().await?;
+        }
+        step.candidates = Some(all);
+    }
+    let ids = if step.prefers_candidates(&page.1) {
+        step.rows = size;
+        let mut ids = BTreeSet::new();
+        for query in candidates(tx, step.job.since, &after) {
+            ids.extend(row_ids(query.sort(doc! { "_id": 1 }).limit(size)).await?);
+        }
+        ids.into_iter().take(size as usize).collect()
+    } else if step.has_few_candidates(&page.1) {
+        step.rows = size;
+        scan_for_candidates(tx, step, &after, scanned).await?
+    } else {
+        return Ok(page);
+    };
+    with_states(tx, step, by_ids(tx, Table::Outbox, ids, doc! {}, Fields::WithoutPayload).await?).await
+}
+
+fn in_order<'a>(tx: &'a Db, filter: &Document) -> Query<'a> {
+    tx.query(Name::Rows(Table::Outbox), filter.clone()).index(index::ID).sort(doc! { "_id": 1 })
+}
+
+async fn row_ids(query: Query<'_>) -> Result<Vec<RowId>> {
+    Ok(query.ids().await?.iter().filter_map(number).map(RowId).collect())
+}
+
+/// Lets the server find a page of candidates among the next `scanned` rows. If those have too few, the page ends with the row
+/// that follows them, so that the next step continues from there.
+async fn scan_for_candidates(tx: &Db, step: &mut Step, after: &Document, scanned: i64) -> Result<Vec<RowId>> {
+    let is_candidate = doc! { "$or": candidate_kinds(step.job.since).map(|(_, kind)| kind).to_vec() };
+    let found = in_order(tx, after).limit(scanned).then(doc! { "$match": is_candidate });
+    let mut ids = row_ids(found.limit(step.rows)).await?;
+    if ids.len() < step.rows as usize
+        && let [following] = row_ids(in_order(tx, after).then(doc! { "$skip": scanned }).limit(1)).await?[..]
+    {
+        ids.push(following);
+        step.rows = u32::try_from(ids.len()).unwrap_or(step.rows);
+    }
+    Ok(ids)
+}
+
+/// Returns the index and the filter of each kind of row that can matter to a catch-up from the time `since`; see
+/// [`Step::candidates`].
+fn candidate_kinds(since: Time) -> [(&'static str, Document); 4] {
+    [
+        (index::FINISHED, doc! { "finished_at": { "$gte": date(since) } }),
+        (index::RESOLVED, doc! { "resolved_at": { "$gte": date(since) } }),
+        (index::QUEUE, doc! { "queue": { "$gt": "" } }),
+        (index::DEAD, doc! { "unresolved": true }),
+    ]
+}
+
+fn candidates<'a>(tx: &'a Db, since: Time, filter: &Document) -> [Query<'a>; 4] {
+    candidate_kinds(since).map(|(index, mut kind)| {
+        kind.extend(filter.clone());
+        tx.query(Name::Rows(Table::Outbox), kind).index(index)
+    })
+}
+
+/// Keeps as many rows as fit into a transaction, and reads their current states.
+async fn with_states(
+    tx: &Db,
+    step: &mut Step,
+    mut firsts: Vec<Stored>,
+) -> Result<(Vec<Stored>, Vec<PastRow>)> {
     let bytes_before =
         firsts.iter().scan(0, |bytes, stored| Some(std::mem::replace(bytes, *bytes + stored.bytes)));
     let fitting = bytes_before.take_while(|bytes| *bytes < MAX_TRANSACTION_BYTES).count();
@@ -178,33 +265,29 @@ async fn claimed_keys(tx: &Db, keys: &BTreeSet<String>) -> Result<BTreeSet<Strin
     Ok(leased.into_keys().chain(replaying).collect())
 }
 
-/// Returns the ordering keys among `keys` for which the handler has an unfinished delivery that doesn't match `header`.
-/// The result is empty if `header` is `None`.
-async fn mixed_keys(
-    tx: &Db,
-    handler: &str,
-    header: Option<&HeaderFilter>,
-    keys: &BTreeSet<String>,
-) -> Result<BTreeSet<String>> {
-    let Some(header) = header else { return Ok(BTreeSet::new()) };
-    let lacks =
-        doc! { "headers": { "$not": { "$elemMatch": { "name": header.name(), "value": header.value() } } } };
-    let queued: Vec<_> = keys.iter().map(|key| queue_key(handler, key)).collect();
-    let mut found: BTreeSet<_> =
-        first_rows(tx, Table::Deliveries, queued.clone(), lacks.clone(), 1).await?.into_keys().collect();
-    let mut dead = lacks;
-    dead.insert("ordering_key", doc! { "$in": queued });
-    let dead = read(unresolved(tx, Table::Deliveries, dead), Fields::WithoutPayload).await?;
-    let copies =
-        of_messages(tx, Table::Deliveries, dead.iter().map(|dead| dead.row.envelope.message_id).collect())
-            .await?;
-    found.extend(
-        copies
-            .into_iter()
-            .filter(|copy| copy.row.finished_at.is_none())
-            .filter_map(|copy| copy.row.envelope.ordering_key),
-    );
-    Ok(keys.iter().filter(|key| found.contains(&queue_key(handler, key))).cloned().collect())
+/// Returns the ordering keys among `keys` for which the handler has an unfinished delivery or a dead letter that the job doesn't
+/// select.
+async fn mixed_keys(tx: &Db, job: &Job, keys: &BTreeSet<String>) -> Result<BTreeSet<String>> {
+    if keys.is_empty() || !job.is_partial() {
+        return Ok(BTreeSet::new());
+    }
+    let header = job.header.as_ref().map(|header| {
+        doc! { "headers": { "$elemMatch": { "name": header.name(), "value": header.value() } } }
+    });
+    let event = job.event.as_ref().map(|event| doc! { "event_type": queue_name(&job.handler, event) });
+    let selected: Vec<_> = header.into_iter().chain(event).collect();
+    let mut other = if job.is_limited() {
+        doc! {}
+    } else {
+        doc! { "$nor": [{ "$and": selected }] }
+    };
+    let queued: Vec<_> = keys.iter().map(|key| queue_key(&job.handler, key)).collect();
+    let live = first_rows(tx, Table::Deliveries, queued.clone(), other.clone(), 1).await?;
+    other.insert("ordering_key", doc! { "$in": queued });
+    let dead = read(unresolved(tx, Table::Deliveries, other), Fields::State).await?;
+    let found: BTreeSet<_> =
+        live.into_keys().chain(dead.into_iter().filter_map(|dead| dead.row.envelope.ordering_key)).collect();
+    Ok(keys.iter().filter(|key| found.contains(&queue_key(&job.handler, key))).cloned().collect())
 }
 
 /// Returns the handler's existing deliveries of these outbox rows, including replayed copies, grouped by the id of the
@@ -229,6 +312,14 @@ async fn add(tx: &Db, step: &Step, chosen: Vec<RowId>, now: Time) -> Result<()> 
     let rows = by_ids(tx, Table::Outbox, chosen, doc! {}, Fields::All).await?;
     let keys: BTreeSet<_> = rows.iter().filter_map(Stored::key).map(str::to_owned).collect();
     let handler = &step.job.handler;
+    let record_delivery = |stored: &Stored| {
+        let mut row = stored.row.clone();
+        row.progress.insert(handler.clone(), HandlerState::Done);
+        stored.changed_to(&row)
+    };
+    let updates =
+        rows.iter().filter(|stored| is_unhandled(&stored.row)).filter_map(record_delivery).collect();
+    tx.update(Name::Rows(Table::Outbox), updates).await?;
     let action = operated(&step.job.by, step.job.reason.as_deref());
     let delivery = |stored: Stored| {
         let mut delivery = new_delivery(handler, &stored.into_row()?, Some(action.clone()), now);

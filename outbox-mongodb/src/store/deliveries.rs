@@ -103,7 +103,8 @@ async fn reassign_message_ids(tx: &Db, deliveries: Vec<Stored>, now: Time) -> Re
         }
         tx.update(Name::Rows(Table::Deliveries), updates).await?;
         effects::copy(tx, old_id, new_id).await?;
-        effects::forbid_calls(tx, new_id, &handlers, now).await?;
+        effects::forbid_calls(tx, handlers.into_iter().map(|handler| (new_id, handler)).collect(), now)
+            .await?;
     }
     Ok(())
 }

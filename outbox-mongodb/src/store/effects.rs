@@ -10,8 +10,9 @@ use mongodb::bson::{Bson, Document, doc};
 use outbox_core::{
     MessageId,
     operate::{Effect, EffectState},
-    spi::{EffectChange, LeaseToken, store_rules::forbidden_call},
+    spi::{Consent, EffectChange, LeaseToken, store_rules::forbidden_call},
 };
+use std::collections::BTreeMap;
 
 fn effect_id(message: MessageId, handler: &str) -> Bson {
     format!("{message}:{handler}").into()
@@ -46,9 +47,32 @@ pub(super) async fn change(db: &Db, change: &EffectChange<'_>) -> Result<Option<
 }
 
 pub(super) async fn of_message(db: &Db, message: MessageId) -> Result<Vec<Effect>> {
-    let query =
-        db.query(Name::Effects, doc! { "message_id": binary(message.as_uuid()) }).index(index::MESSAGE);
-    Ok(query.sort(doc! { "handler": 1 }).all().await?.iter().map(effect).collect())
+    Ok(of_messages(db, vec![message]).await?.remove(&message).unwrap_or_default())
+}
+
+/// Returns the records of each message that has any, sorted by handler.
+pub(super) async fn of_messages(
+    db: &Db,
+    messages: Vec<MessageId>,
+) -> Result<BTreeMap<MessageId, Vec<Effect>>> {
+    let mut all = BTreeMap::<_, Vec<_>>::new();
+    if messages.is_empty() {
+        return Ok(all);
+    }
+    let messages: Vec<_> = messages.into_iter().map(|id| binary(id.as_uuid())).collect();
+    let query = db.query(Name::Effects, doc! { "message_id": { "$in": messages } }).index(index::MESSAGE);
+    for record in query.sort(doc! { "handler": 1 }).all().await? {
+        let message = Reader::new(&record).uuid("message_id").unwrap_or_default();
+        all.entry(message.into()).or_default().push(effect(&record));
+    }
+    Ok(all)
+}
+
+/// Returns the messages among these for which a call of the handler is recorded.
+pub(super) async fn called(db: &Db, handler: &str, messages: Vec<MessageId>) -> Result<Vec<MessageId>> {
+    let ids: Vec<_> = messages.into_iter().map(|message| effect_id(message, handler)).collect();
+    let found = db.query(Name::Effects, doc! { "_id": { "$in": ids } }).all().await?;
+    Ok(found.iter().filter_map(|call| Reader::new(call).uuid("message_id").map(MessageId::from)).collect())
 }
 
 /// Parses the record of an at-most-once call. An unreadable record counts as a started call, so that the call
@@ -65,22 +89,28 @@ fn effect(document: &Document) -> Effect {
     effect
 }
 
-/// Stores records that keep these at-most-once handlers from being called for `message` without an operator's consent.
+/// Stores records that keep each at-most-once handler from being called for its message without an operator's consent.
 /// A handler's existing call record is left unchanged.
-pub(super) async fn forbid_calls(tx: &Db, message: MessageId, handlers: &[String], now: Time) -> Result<()> {
-    let records = handlers.iter().map(|handler| added(message, &forbidden_call(handler, now)));
+pub(super) async fn forbid_calls(tx: &Db, calls: Vec<(MessageId, String)>, now: Time) -> Result<()> {
+    let records = calls.iter().map(|(message, handler)| added(*message, &forbidden_call(handler, now)));
     tx.update(Name::Effects, records.collect()).await.map(drop)
 }
 
-/// Deletes the records of these at-most-once handlers' calls for `message` whose outcome is unknown, so that the
-/// handlers can be called again.
-pub(super) async fn allow_repeats(tx: &Db, message: MessageId, handlers: &[String]) -> Result<()> {
-    let ids = handlers.iter().map(|handler| effect_id(message, handler)).collect();
-    tx.delete(Name::Effects, ids, doc! { "state": EffectState::Uncertain.as_str() }).await.map(drop)
+/// Deletes the records of each message that an operator's consent covers, so that their calls can be made again.
+pub(super) async fn allow_repeats(tx: &Db, mut consents: Vec<(MessageId, Consent<'_>)>) -> Result<()> {
+    consents.retain(|(_, consent)| !consent.is_empty());
+    let stored = of_messages(tx, consents.iter().map(|(message, _)| *message).collect()).await?;
+    let mut ids = Vec::new();
+    for (message, consent) in &consents {
+        let covered = stored.get(message).into_iter().flatten().filter(|effect| consent.covers(effect));
+        ids.extend(covered.map(|effect| effect_id(*message, &effect.handler)));
+    }
+    tx.delete(Name::Effects, ids, doc! {}).await.map(drop)
 }
 
 /// Copies the at-most-once call records of a message to its new message id.
 pub(super) async fn copy(tx: &Db, from: MessageId, to: MessageId) -> Result<()> {
-    let copies = of_message(tx, from).await?.iter().map(|effect| added(to, effect)).collect();
+    let copies =
+        of_message(tx, from).await?.into_iter().map(|effect| added(to, &effect.for_new_id())).collect();
     tx.update(Name::Effects, copies).await.map(drop)
 }

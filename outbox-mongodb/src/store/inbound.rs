@@ -1,9 +1,9 @@
 //! Stores messages that a consumer has received.
 
-use super::{MongoStore, control};
+use super::{MongoStore, control, purge};
 use crate::{
     db::{Db, Name, Result, Update},
-    rows::{Reader, binary, insert_events, of_messages, queues_of},
+    rows::{Reader, binary, ids, insert_events, of_messages, queues_of},
     setup::index,
 };
 use async_trait::async_trait;
@@ -11,9 +11,9 @@ use mongodb::bson::doc;
 use outbox_core::{
     Envelope, EventName, MessageId, StoreError, StoreErrorKind,
     consume::{InboundStore, KnownEvents, PositionChange, Positions, Records},
-    spi::delivery::Table,
+    spi::{delivery::Table, store_rules::awaits_copy},
 };
-use std::sync::atomic::Ordering::Relaxed;
+use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed};
 
 const POSITION: &str = "position";
 
@@ -37,11 +37,21 @@ impl InboundStore for MongoStore {
                 return Ok(None);
             }
             let mut known = KnownEvents::default();
+            let mut replaceable = BTreeMap::new();
             let events = if keeps_records { add_records(&tx, events).await? } else { events.to_vec() };
             for stored in of_messages(&tx, Table::Outbox, KnownEvents::ids_of(&events)).await? {
-                known.add(stored.row.envelope.message_id, &stored.row.envelope.headers);
+                let Envelope { message_id, event_type, ordering_key, headers, .. } = &stored.row.envelope;
+                known.add(*message_id, event_type, ordering_key.as_deref(), headers);
+                if awaits_copy(&stored.row) {
+                    known.allow_copy(stored.row.envelope.message_id);
+                    replaceable.insert(stored.row.envelope.message_id, stored.id());
+                }
             }
-            Ok(Some(insert_events(&tx, known.without_copies(&events)).await?.len() as u64))
+            let new = known.without_copies(&events);
+            let replaced = ids(new.iter().filter_map(|event| replaceable.get(&event.message_id)).copied());
+            tx.delete(Name::Rows(Table::Outbox), replaced, doc! {}).await?;
+            let with_handler = new.iter().filter(|event| !event.is_unhandled()).count();
+            insert_events(&tx, new).await.map(|_| Some(with_handler as u64))
         };
         self.db.transaction(store).await
     }
@@ -52,6 +62,17 @@ impl InboundStore for MongoStore {
 
     async fn positions(&self, subscription: &str) -> Result<Positions> {
         positions(&self.db, subscription).await
+    }
+
+    async fn position_names(&self) -> Result<Vec<String>> {
+        let entries = self.db.query(Name::Control, control::of_kind(POSITION)).all().await?;
+        let name =
+            |entry: Reader<'_>| Some(format!("{}/{}", entry.text("subscription")?, entry.text("partition")?));
+        Ok(entries.iter().map(Reader::new).filter_map(name).collect())
+    }
+
+    async fn has_purged(&self) -> Result<bool> {
+        Ok(purge::deleted_until(&self.db).await?.is_some())
     }
 
     async fn max_payload_bytes(&self) -> Result<usize> {

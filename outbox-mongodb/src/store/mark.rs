@@ -71,6 +71,7 @@ async fn write_successes(db: &Db, table: Table, marks: &[Mark], now: Time) -> Re
                     filter.extend(
                         doc! { "error": { "$exists": false }, "replay": 0, "attempts": { "$lte": 1 } },
                     );
+                    filter.insert("operated.reason", doc! { "$not": { "$type": "string" } });
                 }
                 tx.delete(Name::Rows(table), rows, filter).await?
             } else {

@@ -33,13 +33,13 @@ use outbox_core::{
     operate::{Effect, Purge, PurgeReport},
     spi::{
         Announcement, Canceller, ClaimRequest, Claimed, Control, EffectChange, Mark, MarkReport, Origin,
-        OutboxName, PermitRequest, Permits, Recovery, RegistryUpdate, Renewal, RenewalReport, RetryFailing,
-        RetryReport, ScheduleAdvance, ScheduleCursors, States, catch_up::Step, delivery::Table,
+        OutboxName, PermitRequest, Permits, PurgeCursor, Recovery, RegistryUpdate, Renewal, RenewalReport,
+        RetryFailing, RetryReport, ScheduleAdvance, ScheduleCursors, States, catch_up::Step, delivery::Table,
         store_rules::age,
     },
 };
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fmt,
     sync::{Arc, atomic::AtomicBool},
     time::Duration,
@@ -262,7 +262,11 @@ impl OutboxStore for MongoStore {
     }
 
     async fn purge(&self, purge: &Purge) -> Result<PurgeReport> {
-        purge::purge(&self.db, self.archive.as_ref(), purge).await
+        self.purge_from(purge, &mut PurgeCursor::default()).await
+    }
+
+    async fn purge_from(&self, purge: &Purge, cursor: &mut PurgeCursor) -> Result<PurgeReport> {
+        purge::purge(&self.db, self.archive.as_ref(), purge, cursor).await
     }
 
     fn has_archive(&self) -> bool {
@@ -300,8 +304,16 @@ impl OutboxStore for MongoStore {
         deliveries::open_keys(&self.db, keys).await
     }
 
+    async fn next_handled(&self, handler: &str, rows: &[(String, RowId)]) -> Result<BTreeMap<RowId, RowId>> {
+        claim::next_handled(&self.db, handler, rows).await
+    }
+
     async fn take_permits(&self, request: &PermitRequest<'_>) -> Result<Permits> {
         control::take_permits(&self.db, request).await
+    }
+
+    async fn clock(&self) -> Result<Time> {
+        self.db.clock(None).await
     }
 
     async fn change_effect(&self, change: &EffectChange<'_>) -> Result<Option<Effect>> {
@@ -350,9 +362,8 @@ impl OutboxStore for MongoStore {
     /// Logs nothing: [`check_setup`](Self::check_setup) has all checks of MongoDB.
     async fn warn_of_setup(&self) {}
 
-    /// Returns true, so an idle relay polls with its claims.
-    async fn may_have_due_rows(&self, _: &[EventName], _: Option<Time>) -> Result<bool> {
-        Ok(true)
+    async fn may_have_due_rows(&self, routes: &[EventName], now: Option<Time>) -> Result<bool> {
+        claim::may_have_due_rows(&self.db, &self.shared, routes, now).await
     }
 }
 
@@ -365,6 +376,17 @@ impl outbox_core::testing::Inspect for MongoStore {
 
     async fn all_deliveries(&self) -> Result<Vec<OutboxRow>> {
         all_rows(&self.db, Table::Deliveries).await
+    }
+
+    async fn waiting_rows(&self, table: Table, after: Time, limit: u32) -> Result<Vec<OutboxRow>> {
+        let query = self
+            .db
+            .query(Name::Rows(table), doc! { "queue": { "$exists": true } })
+            .then(doc! { "$set": { "waits_until": { "$ifNull": ["$lease.until", "$available_at"] } } })
+            .then(doc! { "$match": { "waits_until": { "$gt": crate::rows::date(chrono::SubsecRound::trunc_subsecs(after, 3)) } } })
+            .sort(doc! { "waits_until": 1 })
+            .limit(limit);
+        read(query, Fields::All).await?.into_iter().map(Stored::into_row).collect()
     }
 }
 

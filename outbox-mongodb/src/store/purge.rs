@@ -3,7 +3,7 @@
 use super::control::{CATCH_UP, of_kind};
 use crate::{
     db::{Db, Name, Query, Result, Time, Update, is_retryable},
-    rows::{Fields, Reader, Stored, by_ids, copies_of, date, ids, lock, read},
+    rows::{Fields, Reader, Stored, by_ids, copies_of, date, ids, lock},
     setup::index,
 };
 use mongodb::bson::{Bson, Document, doc};
@@ -11,13 +11,13 @@ use outbox_core::{
     Archive, ErrorClass, RowId, Status,
     operate::{ListedRow, Purge, PurgeReport, PurgeTarget},
     spi::{
-        Mark, Transition,
+        Mark, PurgeCursor, PurgePart, Transition,
         delivery::Table,
         store_rules::{after, before, listed},
     },
 };
 use parking_lot::Mutex;
-use std::{borrow::Cow, time::Duration};
+use std::{borrow::Cow, ops::Range, time::Duration};
 
 /// The name of the lock that keeps a purge from racing with the start of a catch-up (resending past events to a
 /// handler). The leading NUL keeps the name distinct from ordering keys, which are lock names too.
@@ -35,8 +35,14 @@ const RECORD_INTERVAL: Duration = Duration::from_mins(1);
 
 const BUSY: PurgeReport = PurgeReport { rows: 0, busy: true };
 
-pub(super) async fn purge(db: &Db, archive: Option<&Archive>, purge: &Purge) -> Result<PurgeReport> {
-    let until = before(db.clock(purge.now).await?, purge.older_than);
+pub(super) async fn purge(
+    db: &Db,
+    archive: Option<&Archive>,
+    purge: &Purge,
+    cursor: &mut PurgeCursor,
+) -> Result<PurgeReport> {
+    let now = db.clock(purge.now).await?;
+    let until = before(now, purge.older_than);
     let mut report = PurgeReport::default();
     if Archive::covers(purge.target) && has_catch_up(db).await? {
         return Ok(BUSY);
@@ -44,16 +50,26 @@ pub(super) async fn purge(db: &Db, archive: Option<&Archive>, purge: &Purge) -> 
     if archive.is_some() && Archive::covers(purge.target) {
         require_archive(db).await?;
     }
-    for name in collections(purge.target) {
-        let old = old(db, name, purge.target, until).limit(u64::from(purge.limit) - report.rows);
+    cursor.begin(purge, now);
+    for (name, part) in collections(purge.target) {
+        let limit = purge.limit.saturating_sub(u32::try_from(report.rows).unwrap_or(u32::MAX));
+        let field = time_field(name, purge.target);
+        let old = old(db, name, purge.target, cursor.position(part)..until).limit(limit);
+        let found = old.then(doc! { "$project": { field: 1, "bytes": 1 } }).all().await?;
         if let Name::Rows(table) = name {
-            let purged =
-                purge_rows(db, table, archive, read(old, Fields::State).await?, purge.target, until).await?;
+            let purged = purge_rows(db, table, archive, &found, purge.target, until).await?;
             report = PurgeReport { rows: report.rows + purged.rows, ..purged };
         } else {
-            report.rows += db.delete(name, old.ids().await?, is_old(name, until)).await?;
+            let ids = found.iter().filter_map(|found| found.get("_id").cloned()).collect();
+            // A document may have been used since it was selected.
+            report.rows += db.delete(name, ids, doc! { field: { "$lt": date(until) } }).await?;
         }
-        if report.busy || report.rows >= purge.limit.into() {
+        if report.busy {
+            break;
+        }
+        let times: Vec<_> = found.iter().filter_map(|found| Reader::new(found).time(field)).collect();
+        cursor.advance(part, &times, limit);
+        if report.rows >= purge.limit.into() {
             break;
         }
     }
@@ -63,36 +79,44 @@ pub(super) async fn purge(db: &Db, archive: Option<&Archive>, purge: &Purge) -> 
 pub(super) async fn purgeable(db: &Db, purge: &Purge) -> Result<u64> {
     let until = before(db.clock(purge.now).await?, purge.older_than);
     let mut found = 0;
-    for name in collections(purge.target) {
-        found += old(db, name, purge.target, until).limit(u64::from(purge.limit) - found).count().await?;
+    for (name, _) in collections(purge.target) {
+        let old = old(db, name, purge.target, Time::UNIX_EPOCH..until);
+        found += old.limit(u64::from(purge.limit) - found).count().await?;
     }
     Ok(found)
 }
 
-fn collections(target: PurgeTarget) -> Vec<Name> {
+fn collections(target: PurgeTarget) -> Vec<(Name, PurgePart)> {
+    let both = |name: fn(Table) -> Name| Table::ALL.map(|table| (name(table), PurgePart::Of(table)));
     match target {
-        PurgeTarget::Dispatched | PurgeTarget::Resolved => Table::ALL.map(Name::Rows).to_vec(),
+        PurgeTarget::Dispatched | PurgeTarget::Resolved => both(Name::Rows).to_vec(),
         PurgeTarget::History => {
-            Table::ALL.map(Name::Attempts).into_iter().chain([Name::Effects, Name::Inbox]).collect()
+            [both(Name::Attempts), [(Name::Effects, PurgePart::Effects), (Name::Inbox, PurgePart::Inbox)]]
+                .concat()
         }
-        PurgeTarget::Keys => vec![Name::Keys],
+        PurgeTarget::Keys => vec![(Name::Keys, PurgePart::Of(Table::Outbox))],
     }
 }
 
-/// Returns a filter for the documents of an auxiliary collection that are older than `until`. The delete
-/// applies it again, because a document may have been used since it was selected.
-fn is_old(name: Name, until: Time) -> Document {
-    let field = match name {
+/// Returns the field from which the age of a document counts.
+fn time_field(name: Name, target: PurgeTarget) -> &'static str {
+    match name {
+        Name::Rows(_) if target == PurgeTarget::Dispatched => "finished_at",
+        Name::Rows(_) => "resolved_at",
         Name::Attempts(_) => "failed_at",
         Name::Effects => "started_at",
         Name::Inbox => "received_at",
         _ => "locked_at",
-    };
-    doc! { field: { "$lt": date(until) } }
+    }
 }
 
 /// Builds a query for the documents that a purge deletes from a collection, oldest first.
-pub(super) fn old(db: &Db, name: Name, target: PurgeTarget, until: Time) -> Query<'_> {
+pub(super) fn old(db: &Db, name: Name, target: PurgeTarget, times: Range<Time>) -> Query<'_> {
+    let field = time_field(name, target);
+    let oldest = |mut filter: Document, index| {
+        filter.insert(field, doc! { "$gte": date(times.start), "$lt": date(times.end) });
+        db.query(name, filter).index(index).sort(doc! { field: 1 })
+    };
     // An anti-join: excludes documents that have a matching row in `table`.
     let unless = |query, table, own: &str, theirs: &str, filter: Document| {
         let rows =
@@ -103,27 +127,25 @@ pub(super) fn old(db: &Db, name: Name, target: PurgeTarget, until: Time) -> Quer
         };
         Query::then(query, doc! { "$lookup": lookup }).then(doc! { "$match": { "kept": [] } })
     };
-    let others = || db.query(name, is_old(name, until)).index(index::TIME);
+    let others = || oldest(doc! {}, index::TIME);
     match name {
         Name::Rows(_) if target == PurgeTarget::Dispatched => {
             let is_done = [
                 doc! { "status": Status::Dispatched.as_str() },
                 doc! { "error.class": ErrorClass::TooLate.as_str() },
             ];
-            db.query(name, doc! { "finished_at": { "$lt": date(until) }, "$or": is_done.to_vec() })
-                .index(index::FINISHED)
+            oldest(doc! { "$or": is_done.to_vec() }, index::FINISHED)
         }
         // A dead letter is kept as long as its replay, because its message id must stay taken.
         Name::Rows(table) => {
             // A skipped event keeps it taken as long as if it had been delivered on time.
-            let was_due = [doc! { "claims": { "$gt": 0 } }, doc! { "available_at": { "$lt": date(until) } }];
-            let resolved = db.query(
-                name,
-                doc! { "resolved_at": { "$lt": date(until) }, "status": Status::Dead.as_str(), "$or": was_due.to_vec() },
-            );
+            let was_due =
+                [doc! { "claims": { "$gt": 0 } }, doc! { "available_at": { "$lt": date(times.end) } }];
+            let resolved =
+                oldest(doc! { "status": Status::Dead.as_str(), "$or": was_due.to_vec() }, index::RESOLVED);
             let is_kept =
                 doc! { "resolved_at": { "$exists": false }, "$expr": { "$eq": ["$event_type", "$$event"] } };
-            unless(resolved.index(index::RESOLVED), table, "message_id", "message_id", is_kept)
+            unless(resolved, table, "message_id", "message_id", is_kept)
         }
         Name::Attempts(table) => unless(
             others(),
@@ -144,12 +166,12 @@ async fn purge_rows(
     db: &Db,
     table: Table,
     archive: Option<&Archive>,
-    old: Vec<Stored>,
+    old: &[Document],
     target: PurgeTarget,
     until: Time,
 ) -> Result<PurgeReport> {
-    let sizes: Vec<_> =
-        old.iter().map(|stored| (stored.id().0, i32::try_from(stored.bytes).unwrap_or(i32::MAX))).collect();
+    let size = |row: Reader<'_>| Some((row.number("_id")?, row.number("bytes").unwrap_or_default()));
+    let sizes: Vec<(i64, i32)> = old.iter().map(Reader::new).filter_map(size).collect();
     let mut left = &sizes[..];
     let mut report = PurgeReport::default();
     while !left.is_empty() && !report.busy {

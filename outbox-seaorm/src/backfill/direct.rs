@@ -1,6 +1,7 @@
 //! Stores one page for the application, which keeps the position itself.
 
 use super::{
+    audience::Audience,
     locks::{ATTEMPTS_BEFORE_WAITING, Contention},
     obstacle::Obstacle,
     page::{PAGE_ROWS, Page, Position},
@@ -8,7 +9,7 @@ use super::{
     table::SourceTable,
 };
 use crate::store::{SeaOrmStore, control};
-use outbox_core::operate::LeftOutRow;
+use outbox_core::{EventName, operate::LeftOutRow, spi::ReceiverIds};
 use schemars::JsonSchema;
 use sea_orm::Condition;
 use serde::{Deserialize, Serialize};
@@ -41,25 +42,34 @@ pub struct BackfillPage {
 pub(super) async fn store_page(
     store: &SeaOrmStore,
     source: &Source,
+    receivers: Option<&ReceiverIds>,
     filter: Condition,
     cursor: Option<BackfillCursor>,
 ) -> Result<BackfillPage, Obstacle> {
     let control = control::select(store).await?;
+    // The relays of tests and of single passes don't announce themselves.
+    let has_relay = |event: &EventName| control.is_read(event) != Some(false);
+    let audience = Audience { control: &control, receivers, has_relay: &has_relay };
     let table = SourceTable::open(store, source, filter).await?;
+    let is_first = cursor.is_none();
     let mut position = cursor.map(|cursor| cursor.0).unwrap_or_default();
     table.check_keys(position.keys())?;
     // Outside the transaction, which would forbid the sort that a selective filter needs, and would hold SQLite's write lock.
-    position.advance(&table, &store.db, None, PAGE_ROWS).await?;
+    position.advance(&table, store, None, None, PAGE_ROWS).await?;
 
     let mut result = BackfillPage::default();
+    if is_first {
+        let keyless = Page::of_keyless_rows(store, &table).await?;
+        keyless.report(store, &source.name);
+        result.left_out = keyless.left_out;
+    }
     let mut contention = Contention::default();
     while position.has_pending() && contention.stalls < MAX_STALLS {
         tokio::time::sleep(RETRY_DELAY * contention.stalls).await;
         let tx = contention.begin(store, &table).await?;
         let written = async {
-            let page = Page::read(store, &table, &tx, &mut position).await?;
-            // The relays of tests and of single passes don't announce themselves.
-            page.insert(store, &tx, |event| control.is_read(event) != Some(false)).await.map(|()| page)
+            let mut page = Page::read(store, &table, &tx, &mut position).await?;
+            page.insert(store, &tx, &audience).await.map(|()| page)
         };
         let page = match written.await {
             Ok(page) => page,

@@ -2,9 +2,9 @@
 
 use crate::save::key::text_of;
 use schemars::JsonSchema;
-use sea_orm::{ColumnType, DbErr, Value, sea_query::ValueTuple};
+use sea_orm::{ColumnType, DbBackend, Value, sea_query::ValueTuple};
 use serde::{Deserialize, Serialize};
-use std::fmt;
+use std::{fmt, ops::Deref};
 use uuid::Uuid;
 
 /// The values of a primary key, in the order of the entity's columns. Only the database compares their order, because it has the
@@ -16,74 +16,75 @@ pub(super) struct RowKey(Vec<KeyPart>);
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 #[schemars(rename = "BackfillKeyPart")]
-enum KeyPart {
+pub(super) enum KeyPart {
     Int(i64),
     /// A number that is too large for `Int`.
     Unsigned(u64),
     Text(String),
     Uuid(#[schemars(with = "String")] Uuid),
     Bytes(Vec<u8>),
+    // Only a key that the entity can't decode has the other forms. In the schema, they would change each event that has a cursor.
+    /// The bytes of a text that isn't Unicode.
+    #[schemars(skip)]
+    RawText(Vec<u8>),
+    /// The bits of a floating-point number, which SQLite allows in a column of integers.
+    #[schemars(skip)]
+    Real(u64),
 }
 
-/// Whether a key column of this type survives the round trip through [`RowKey`], and compares as it sorts.
-pub(super) fn is_supported(column: &ColumnType) -> bool {
+/// Whether an entity's key column can have this type. SQLite compares times as texts, of which one time has several.
+pub(super) fn is_supported(column: &ColumnType, backend: DbBackend) -> bool {
     use ColumnType as Type;
     let is_signed =
         matches!(column, Type::TinyInteger | Type::SmallInteger | Type::Integer | Type::BigInteger);
     let is_unsigned =
         matches!(column, Type::TinyUnsigned | Type::SmallUnsigned | Type::Unsigned | Type::BigUnsigned);
-    let is_text = matches!(column, Type::Char(_) | Type::String(_) | Type::Text)
+    let is_text = matches!(column, Type::Char(_) | Type::String(_) | Type::Text | Type::Enum { .. })
         || matches!(column, Type::Custom(name) if name.to_string().eq_ignore_ascii_case("citext"));
     let is_binary = matches!(column, Type::Uuid | Type::Binary(_) | Type::VarBinary(_) | Type::Blob);
-    is_signed || is_unsigned || is_text || is_binary
+    let is_time =
+        matches!(column, Type::Date | Type::DateTime | Type::Timestamp | Type::TimestampWithTimeZone);
+    is_signed || is_unsigned || is_text || is_binary || (is_time && backend != DbBackend::Sqlite)
 }
 
-impl RowKey {
-    pub(super) fn of(values: ValueTuple) -> Result<Self, DbErr> {
-        let parts: Option<_> = values.into_iter().map(KeyPart::of).collect();
-        parts.map(Self).ok_or_else(|| DbErr::Type("a key is no integer, text, UUID or bytes".to_owned()))
-    }
+impl Deref for RowKey {
+    type Target = [KeyPart];
 
-    pub(super) fn len(&self) -> usize {
-        self.0.len()
+    fn deref(&self) -> &Self::Target {
+        &self.0
     }
+}
 
-    /// Returns the value of the key's column with this index.
-    pub(super) fn value(&self, index: usize) -> Value {
-        match self.0[index].clone() {
-            KeyPart::Int(number) => number.into(),
-            KeyPart::Unsigned(number) => number.into(),
-            KeyPart::Text(text) => text.into(),
-            KeyPart::Uuid(id) => id.into(),
-            KeyPart::Bytes(bytes) => bytes.into(),
-        }
+impl FromIterator<KeyPart> for RowKey {
+    fn from_iter<I: IntoIterator<Item = KeyPart>>(parts: I) -> Self {
+        Self(parts.into_iter().collect())
     }
 }
 
 impl KeyPart {
-    fn of(value: Value) -> Option<Self> {
-        Some(match value {
-            Value::TinyInt(number) => Self::Int(number?.into()),
-            Value::SmallInt(number) => Self::Int(number?.into()),
-            Value::Int(number) => Self::Int(number?.into()),
-            Value::BigInt(number) => Self::Int(number?),
-            Value::TinyUnsigned(number) => Self::Int(number?.into()),
-            Value::SmallUnsigned(number) => Self::Int(number?.into()),
-            Value::Unsigned(number) => Self::Int(number?.into()),
-            Value::BigUnsigned(number) => number?.try_into().map_or(Self::Unsigned(number?), Self::Int),
-            Value::Char(letter) => Self::Text(letter?.into()),
-            Value::String(text) => Self::Text(text?),
-            Value::Uuid(id) => Self::Uuid(id?),
-            Value::Bytes(bytes) => Self::Bytes(bytes?),
-            _ => return None,
-        })
+    pub(super) fn value(&self) -> Value {
+        match self.clone() {
+            Self::Int(number) => number.into(),
+            Self::Unsigned(number) => number.into(),
+            Self::Text(text) => text.into(),
+            Self::Uuid(id) => id.into(),
+            Self::Bytes(bytes) | Self::RawText(bytes) => bytes.into(),
+            Self::Real(bits) => f64::from_bits(bits).into(),
+        }
     }
 }
 
-/// Writes the key as the `aggregate_id` of the row's events.
+impl fmt::Display for KeyPart {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let value = self.value();
+        f.write_str(&text_of(ValueTuple::One(value.clone())).unwrap_or_else(|_| value.to_string()))
+    }
+}
+
+/// Writes the key in the style of an `aggregate_id`.
 impl fmt::Display for RowKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let values = ValueTuple::Many((0..self.len()).map(|index| self.value(index)).collect());
-        f.write_str(&text_of(values).unwrap_or_default())
+        let texts = ValueTuple::Many(self.iter().map(|part| part.to_string().into()).collect());
+        f.write_str(&text_of(texts).unwrap_or_default())
     }
 }

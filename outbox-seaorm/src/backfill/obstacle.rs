@@ -2,8 +2,9 @@
 
 use crate::{
     save::SaveError,
-    sql::{Fault, fault},
+    sql::{Fault, entity_table::EntityTable, fault, is_lock_conflict},
 };
+use outbox_core::MessageId;
 use sea_orm::DbErr;
 use std::fmt;
 
@@ -14,29 +15,51 @@ const MAX_DETAIL_CHARS: usize = 300;
 pub(super) enum Obstacle {
     /// Earlier pages wait for their handlers. The text names a pause or an outage, if there is one.
     Handlers(Option<String>),
+    /// Most events of a page are dead letters, one of which has this error.
+    DeadLetters {
+        run: MessageId,
+        error: String,
+    },
     /// Another transaction holds what the text names.
     Locked(String),
+    /// A statement has timed out on the lock of the table that the text names.
+    TableLocked(String, DbErr),
     /// Somebody has to correct what the text describes.
     Problem(String),
     Database(DbErr),
 }
 
+impl Obstacle {
+    /// Wraps the error of a query on the application's table. Such a query waits for no row.
+    pub(super) fn of_table(table: &EntityTable, error: DbErr) -> Self {
+        if is_lock_conflict(&error) {
+            Self::TableLocked(format!("the table {table}"), error)
+        } else {
+            Self::Database(error)
+        }
+    }
+}
+
 impl From<DbErr> for Obstacle {
     fn from(error: DbErr) -> Self {
-        Self::Database(error)
+        if is_lock_conflict(&error) {
+            Self::TableLocked("a table of the outbox".to_owned(), error)
+        } else {
+            Self::Database(error)
+        }
     }
 }
 
 impl From<SaveError> for Obstacle {
     fn from(error: SaveError) -> Self {
-        Self::Database(error.into())
+        DbErr::from(error).into()
     }
 }
 
 impl From<Obstacle> for DbErr {
     fn from(obstacle: Obstacle) -> Self {
         match obstacle {
-            Obstacle::Database(error) => error,
+            Obstacle::Database(error) | Obstacle::TableLocked(_, error) => error,
             other => Self::Custom(format!("the page of a backfill wasn't stored, because {other}")),
         }
     }
@@ -50,7 +73,14 @@ impl fmt::Display for Obstacle {
             Self::Handlers(Some(cause)) => {
                 write!(f, "handlers haven't finished its earlier pages ({})", shortened(cause))
             }
-            Self::Locked(what) => write!(f, "another transaction has locked {}", shortened(what)),
+            Self::DeadLetters { run, error } => write!(
+                f,
+                "most events of a page are dead letters ({}); replay those with the correlation id {run}, or cancel the run, skip them and start it again",
+                shortened(error)
+            ),
+            Self::Locked(what) | Self::TableLocked(what, _) => {
+                write!(f, "another transaction has locked {}", shortened(what))
+            }
             Self::Problem(text) => f.write_str(text),
             Self::Database(error) if fault(error) == Fault::Denied => write!(
                 f,

@@ -5,9 +5,11 @@
 
 use super::{
     Backfill,
+    audience::Audience,
     key::RowKey,
     locks::Contention,
     obstacle::Obstacle,
+    pace::{Lead, OpenPages},
     page::{MIN_FAILED_PAGE, PAGE_ROWS, Page, Position},
     table::SourceTable,
 };
@@ -16,7 +18,6 @@ use crate::{
     store::{
         SeaOrmStore,
         control::backfills::{self, StoredRun},
-        pacing::{self, IdRange},
     },
 };
 use chrono::{DateTime, TimeDelta, Utc};
@@ -36,12 +37,6 @@ const TAKEOVER_AFTER: TimeDelta = TimeDelta::seconds(2);
 /// The shortest interval between two writes of a run that waits for the same kind of obstacle.
 const HEARTBEAT_INTERVAL: TimeDelta = TimeDelta::seconds(5);
 
-/// The number of a run's events that may wait for their handlers when the next page is stored.
-const MAX_UNHANDLED: u64 = PAGE_ROWS as u64;
-
-/// The most pages that may have unhandled events. Each costs a query, and pages of a few events would hardly reach the other limit.
-const MAX_UNHANDLED_PAGES: usize = 64;
-
 /// The most left-out rows that a run names.
 const MAX_NAMED_ROWS: usize = 10;
 
@@ -54,8 +49,10 @@ struct RunCursor {
     /// The highest key at the start. `None` until the first step.
     last: Option<RowKey>,
     position: Position,
-    /// The pages that may have unhandled events.
-    pages: Vec<IdRange>,
+    /// What decided the order of each key column at the last page.
+    order: Vec<String>,
+    #[serde(flatten)]
+    open: OpenPages,
 }
 
 impl RunCursor {
@@ -82,15 +79,28 @@ pub(super) struct Worker {
     pub(super) backfill: Backfill,
     id: MessageId,
     contention: Contention,
+    lead: Lead,
 }
 
 impl Worker {
     pub(super) fn new(store: SeaOrmStore, backfill: Backfill) -> Self {
-        Self { store, backfill, id: MessageId::new(), contention: Contention::default() }
+        Self {
+            store,
+            backfill,
+            id: MessageId::new(),
+            contention: Contention::default(),
+            lead: Lead::default(),
+        }
     }
 
-    /// Whether the run is unfinished, and no other process works on it.
-    pub(super) fn may_continue(&self, run: &BackfillRun, now: DateTime<Utc>) -> bool {
+    /// Whether the run is unfinished, and no other process works on it. A build that doesn't fit the run only records that, and only if
+    /// no live relay fits.
+    pub(super) fn may_continue(&self, run: &BackfillRun, control: &Control, now: DateTime<Utc>) -> bool {
+        if !control.fits_run(&self.backfill.definition, run)
+            && control.definitions_of(&run.name).any(|other| control.fits_run(other, run))
+        {
+            return false;
+        }
         let is_other = Option::<MessageId>::deserialize(&run.cursor["worker"])
             .is_ok_and(|worker| worker.is_some_and(|worker| worker != self.id));
         // The time of the last write is in the future after the clock was set back.
@@ -104,33 +114,26 @@ impl Worker {
         control: &Control,
         has_relay: &(dyn Fn(&EventName) -> bool + Sync),
     ) -> Result<StepResult, Obstacle> {
+        let definition = self.backfill.definition.clone();
+        if !control.fits_run(&definition, run) {
+            let wanted = run.definition.as_ref().map_or_else(|| "revision 0".to_owned(), ToString::to_string);
+            return Err(Obstacle::Problem(format!(
+                "it was started with {wanted}, but this build has {definition}; deploy that build, or start the run again"
+            )));
+        }
+        let audience = Audience { control, receivers: definition.receivers.as_ref(), has_relay };
+        audience.check_relays()?;
         let mut cursor = RunCursor::of(run)?;
-        self.check_pace(run, control, &mut cursor).await?;
+        cursor.open.check(&self.store, control, run.id, &mut self.lead).await?;
 
         let source = self.backfill.source.clone();
         let table = SourceTable::open(&self.store, &source, Condition::all()).await?;
         table.check_keys(cursor.position.keys().chain(&cursor.last))?;
+        table.check_order(&mut cursor.order)?;
         if cursor.last.is_none() {
             return self.begin_run(run, &table, cursor).await;
         }
-        self.store_page(run, &table, cursor, has_relay).await
-    }
-
-    /// Fails while more than a page of the run's events is unhandled. Drops the pages that have none from the cursor.
-    async fn check_pace(
-        &self,
-        run: &BackfillRun,
-        control: &Control,
-        cursor: &mut RunCursor,
-    ) -> Result<(), Obstacle> {
-        let unhandled = pacing::unhandled(&self.store, control, run.id, &cursor.pages).await?;
-        if unhandled.events > MAX_UNHANDLED || unhandled.pages.len() >= MAX_UNHANDLED_PAGES {
-            let scopes: Vec<_> = control.pauses.iter().map(|entry| entry.pause.to_string()).collect();
-            let paused = (!scopes.is_empty()).then(|| format!("paused: {}", scopes.join(", ")));
-            return Err(Obstacle::Handlers(unhandled.error.or(paused)));
-        }
-        cursor.pages = unhandled.pages;
-        Ok(())
+        self.store_page(run, &table, cursor, &audience).await
     }
 
     /// Stores the key at which the run ends, and then the number of rows.
@@ -140,16 +143,18 @@ impl Worker {
         table: &SourceTable<'_>,
         mut cursor: RunCursor,
     ) -> Result<StepResult, Obstacle> {
-        cursor.last = table.last_key(&self.store.db).await?;
-        let tx = self.store.begin_with_lock_timeout().await?;
+        cursor.last = table.last_key(&self.store).await?;
+        let keyless = Page::of_keyless_rows(&self.store, table).await?;
+        let tx = self.store.begin_with_table_lock_timeout().await?;
         if !backfills::try_lock(&self.store, &tx, run).await? {
             return Ok(tx.rollback().await.map(|()| StepResult::Overtaken)?);
         }
         log!(info, backfill = run.name, started_by = run.started_by, "a backfill has begun");
-        self.commit(tx, run.clone(), cursor).await?;
+        self.commit(tx, with_counts(run, &keyless), cursor).await?;
+        keyless.report(&self.store, &run.name);
 
-        // The number only serves to show the progress, so the run doesn't depend on it.
-        if let Ok(Ok(rows)) = timeout(STORE_TIMEOUT, table.count(&self.store.db)).await {
+        // The number only serves to show and check the progress, so the run doesn't depend on it.
+        if let Ok(Ok(rows)) = timeout(STORE_TIMEOUT, table.count(&self.store)).await {
             let set_total = |stored: &mut BackfillRun| {
                 stored.total_rows = Some(rows);
                 stored.id == run.id
@@ -164,7 +169,7 @@ impl Worker {
         run: &BackfillRun,
         table: &SourceTable<'_>,
         mut cursor: RunCursor,
-        has_relay: &(dyn Fn(&EventName) -> bool + Sync),
+        audience: &Audience<'_>,
     ) -> Result<StepResult, Obstacle> {
         let store = &self.store;
         let tx = self.contention.begin(store, table).await?;
@@ -172,7 +177,7 @@ impl Worker {
             return Ok(tx.rollback().await.map(|()| StepResult::Overtaken)?);
         }
 
-        let (page, keys) = match self.write_events(run, table, &tx, &mut cursor, has_relay).await {
+        let (page, keys) = match self.write_events(run, table, &tx, &mut cursor, audience).await {
             Ok(written) => written,
             Err(obstacle) => {
                 // A dropped transaction would still hold the run's row when the wait is recorded.
@@ -188,8 +193,14 @@ impl Worker {
         } else {
             tx.rollback().await?;
         }
-        self.contention.record(store, page.busy, has_progress).await?;
-        if has_progress { Ok(StepResult::Advanced(keys)) } else { Err(self.contention.obstacle(table)) }
+        let has_new_keys = self.contention.record(store, page.busy, has_progress).await?;
+        // A slow function can use all of a page's time on rows whose ordering keys didn't exist yet.
+        let is_prepared = has_new_keys && page.is_cut && self.contention.stalls == 1;
+        if has_progress || is_prepared {
+            Ok(StepResult::Advanced(keys))
+        } else {
+            Err(self.contention.obstacle(table))
+        }
     }
 
     /// Inserts the events of the next page, and moves the cursor behind it. Also returns the number of new keys.
@@ -199,11 +210,11 @@ impl Worker {
         table: &SourceTable<'_>,
         tx: &GuardedTransaction,
         cursor: &mut RunCursor,
-        has_relay: &(dyn Fn(&EventName) -> bool + Sync),
+        audience: &Audience<'_>,
     ) -> Result<(Page, usize), Obstacle> {
         let limit =
             self.backfill.rows_per_second.map_or(PAGE_ROWS, |rate| PAGE_ROWS.min(rate.get() as usize));
-        let keys = cursor.position.advance(table, tx, cursor.last.as_ref(), limit).await?;
+        let keys = cursor.position.advance(table, &self.store, Some(tx), cursor.last.as_ref(), limit).await?;
         let mut page = Page::read(&self.store, table, tx, &mut cursor.position).await?;
         // A small table, or a low rate, has no page that is large enough to fail as a whole.
         if run.rows == 0 && (cursor.position.is_finished() || run.left_out >= MIN_FAILED_PAGE as u64) {
@@ -213,8 +224,8 @@ impl Worker {
         // The pacing recognises the run's events by it.
         let correlation_id = run.id.to_string();
         page.events.iter_mut().for_each(|event| event.correlation_id = Some(correlation_id.clone()));
-        page.insert(&self.store, tx, has_relay).await?;
-        cursor.pages.extend(IdRange::of(&page.events));
+        page.insert(&self.store, tx, audience).await?;
+        cursor.open.add(&page.events);
         Ok((page, keys))
     }
 
@@ -227,6 +238,7 @@ impl Worker {
     ) -> Result<(), DbErr> {
         cursor.worker = Some(self.id);
         run.wait = None;
+        run.definition = Some(self.backfill.definition.clone());
         if cursor.last.is_none() || cursor.position.is_finished() {
             run.state = BackfillState::Finished;
             run.cursor = json!(null);
@@ -257,8 +269,10 @@ impl Worker {
 
         let mut waiting = run.clone();
         let since = known.map_or(*read_at, |wait| wait.since);
-        waiting.wait = Some(BackfillWait::new(reason, since, is_for_handlers));
-        let tx = self.store.begin_with_lock_timeout().await?;
+        let mut wait = BackfillWait::new(reason, since, is_for_handlers);
+        wait.is_for_dead_letters = matches!(obstacle, Obstacle::DeadLetters { .. });
+        waiting.wait = Some(wait);
+        let tx = self.store.begin_with_table_lock_timeout().await?;
         if backfills::try_lock(&self.store, &tx, run).await? {
             backfills::write(&self.store, &tx, &waiting).await?;
         }

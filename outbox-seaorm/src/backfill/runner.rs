@@ -87,7 +87,7 @@ impl StepSchedule {
     /// Makes a step due if a run needs this process. A new run also ends the backoff of the previous one.
     fn notice(&mut self, control: &Control) {
         let run = control.backfills.iter().find(|run| run.name == self.worker.backfill.name());
-        if let Some(run) = run.filter(|run| self.worker.may_continue(run, control.at))
+        if let Some(run) = run.filter(|run| self.worker.may_continue(run, control, control.at))
             && (self.due.is_none() || self.run != Some(run.id))
         {
             self.due = Some(Instant::now());
@@ -98,7 +98,8 @@ impl StepSchedule {
     async fn step(&mut self, control: &Control) -> Result<Option<Duration>, DbErr> {
         let began = Instant::now();
         let stored = backfills::read(&self.worker.store, self.worker.backfill.name()).await?;
-        let Some(stored) = stored.filter(|stored| self.worker.may_continue(&stored.run, stored.read_at))
+        let Some(stored) =
+            stored.filter(|stored| self.worker.may_continue(&stored.run, control, stored.read_at))
         else {
             self.waiting_since = None;
             return Ok(None);
@@ -118,7 +119,9 @@ impl StepSchedule {
             }
             Err(obstacle) => {
                 let waited = self.waiting_since.get_or_insert(began).elapsed();
-                if waited >= REPORTED_AFTER || matches!(obstacle, Obstacle::Problem(_)) {
+                if waited >= REPORTED_AFTER
+                    || matches!(obstacle, Obstacle::Problem(_) | Obstacle::DeadLetters { .. })
+                {
                     self.worker.record_wait(&stored, &obstacle).await?;
                 }
                 Ok(Some(backoff(&obstacle, waited)))
@@ -141,7 +144,10 @@ fn backoff(obstacle: &Obstacle, waited: Duration) -> Duration {
     let (shortest_ms, longest_ms) = match obstacle {
         Obstacle::Handlers(_) => (15, 1_000),
         Obstacle::Locked(_) => (20, 10_000),
-        Obstacle::Problem(_) | Obstacle::Database(_) => (1_000, 20_000),
+        Obstacle::Problem(_)
+        | Obstacle::DeadLetters { .. }
+        | Obstacle::TableLocked(..)
+        | Obstacle::Database(_) => (1_000, 20_000),
     };
     (waited / 4).clamp(Duration::from_millis(shortest_ms), Duration::from_millis(longest_ms))
 }

@@ -8,7 +8,7 @@ use super::{
     writer::WriteGuard,
 };
 use crate::sql::{
-    Dialect, explain_begin,
+    Dialect, LockTimeout, explain_begin,
     handler::{CREATE_GUARD, POSTGRES_START},
     immediate, is_read_only, lacks_named_locks,
     probe::sql_prefix,
@@ -35,14 +35,15 @@ pub(crate) struct TransactionTimeouts {
     /// The idle time after which the server ends the session. Without it, the locks of a machine that has disappeared
     /// would last for hours.
     pub(crate) idle: Duration,
-    /// Whether statements have a lock timeout of one second.
-    pub(crate) has_lock_timeout: bool,
+    pub(crate) locks: LockTimeout,
 }
 
 impl TransactionTimeouts {
     /// The timeouts for a transaction that sends its statements without pauses.
-    pub(crate) const DEFAULT: Self = Self { idle: Duration::from_secs(15), has_lock_timeout: false };
-    pub(crate) const WITH_LOCK_TIMEOUT: Self = Self { has_lock_timeout: true, ..Self::DEFAULT };
+    pub(crate) const DEFAULT: Self = Self { idle: Duration::from_secs(15), locks: LockTimeout::None };
+    pub(crate) const WITH_LOCK_TIMEOUT: Self = Self { locks: LockTimeout::Rows, ..Self::DEFAULT };
+    pub(crate) const WITH_TABLE_LOCK_TIMEOUT: Self =
+        Self { locks: LockTimeout::RowsAndTables, ..Self::DEFAULT };
 }
 
 /// A transaction or savepoint that never returns a broken connection to its pool. Its `ConnectionTrait` methods are for
@@ -117,7 +118,15 @@ impl WatchedPool {
         timeouts: TransactionTimeouts,
         values: Option<&str>,
     ) -> Result<GuardedTransaction, DbErr> {
-        self.begin_tagged(timeouts, values, None).await
+        self.begin_tagged(timeouts, values, None, IsolationLevel::ReadCommitted).await
+    }
+
+    /// As [`begin`](Self::begin), but on MySQL its queries also see the rows of open transactions.
+    pub(crate) async fn begin_uncommitted(
+        &self,
+        timeouts: TransactionTimeouts,
+    ) -> Result<GuardedTransaction, DbErr> {
+        self.begin_tagged(timeouts, None, None, IsolationLevel::ReadUncommitted).await
     }
 
     /// Begins a handler's transaction, prepared for a handler that changes settings or ends the transaction itself. On
@@ -129,7 +138,7 @@ impl WatchedPool {
     ) -> Result<GuardedTransaction, DbErr> {
         let is_postgres = self.get_database_backend() == DbBackend::Postgres;
         let values = is_postgres.then_some(call.unwrap_or(POSTGRES_START));
-        self.begin_tagged(timeouts, values, Some(CREATE_GUARD)).await
+        self.begin_tagged(timeouts, values, Some(CREATE_GUARD), IsolationLevel::ReadCommitted).await
     }
 
     async fn begin_tagged(
@@ -137,9 +146,10 @@ impl WatchedPool {
         timeouts: TransactionTimeouts,
         values: Option<&str>,
         first: Option<&str>,
+        level_on_mysql: IsolationLevel,
     ) -> Result<GuardedTransaction, DbErr> {
         let dialect = Dialect::of(self.get_database_backend())?;
-        let settings = (dialect.settings)(timeouts.idle, timeouts.has_lock_timeout);
+        let settings = (dialect.settings)(timeouts.idle, timeouts.locks);
         let is_mysql = dialect.backend == DbBackend::MySql;
         let tag = (self.is_server() || values.is_some()).then(|| Tag::new(dialect.backend));
         let take_tag = tag.map(|tag| tag.take(values));
@@ -147,7 +157,7 @@ impl WatchedPool {
         // On PostgreSQL, an error releases the locks taken after the last savepoint. MySQL may refuse the lock.
         let statements = if is_mysql { [settings, first, take_tag] } else { [settings, take_tag, first] };
         let statements = statements.into_iter().flatten().collect::<Vec<_>>().join("; ");
-        let isolation_level = is_mysql.then_some(IsolationLevel::ReadCommitted);
+        let isolation_level = is_mysql.then_some(level_on_mysql);
         let mut tx = self.begin_with(TransactionOptions { isolation_level, ..immediate() }).await?;
         tx.restore = dialect.restore_settings;
         if !statements.is_empty() {

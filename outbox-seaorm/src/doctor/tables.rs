@@ -8,13 +8,14 @@ use crate::{
         doctor::{BackendSql, MySql, Postgres, Sqlite},
         template::Params,
     },
+    store::operators::aggregate_index,
 };
 use chrono::{DateTime, Utc};
 use outbox_core::{
     OutboxTools, StoreError,
     spi::{
         code,
-        doctor::{purge_behind, time},
+        doctor::{no_aggregate_index, purge_behind, time},
         prose, shell,
     },
 };
@@ -38,6 +39,7 @@ pub(super) async fn check(cx: &SqlDoctorContext<'_>, diagnosis: &mut Diagnosis) 
     diagnosis.add("the tables", Ok(Vec::new()));
     diagnosis.add("migrations", migrations(cx).await);
     diagnosis.add("indexes", indexes(cx).await);
+    diagnosis.suggest("optional indexes", offer_aggregate_index(cx).await);
     diagnosis.add("rows that locks need", seeds(cx).await);
     diagnosis.add("purges", purges(cx).await);
     match &cx.store.dialect.doctor.backend {
@@ -116,10 +118,9 @@ async fn indexes(cx: &SqlDoctorContext<'_>) -> CheckResult {
     for (table, name) in
         GROWING_TABLES.into_iter().chain([("keys", "outbox_keys"), ("effects", "outbox_effects")])
     {
-        let rows = cx
-            .store
-            .db
-            .query_all_raw(cx.store.statement(cx.store.dialect.doctor.indexes, &table_params(cx, name)));
+        let rows = cx.store.db.query_all_raw(
+            cx.store.statement(cx.store.dialect.doctor.indexes, &cx.store.catalogue_params(name)),
+        );
         for row in rows.await? {
             existing.push(ExistingIndex {
                 table,
@@ -204,12 +205,24 @@ fn prevents_hot(cx: &SqlDoctorContext<'_>, index: &ExistingIndex) -> Option<Find
     ))
 }
 
-fn table_params(cx: &SqlDoctorContext<'_>, name: &str) -> Params {
-    let names = &cx.store.names;
-    Params::default()
-        .with("table", names.qualified(name))
-        .with("bare", names.names().raw(name))
-        .with("schema", names.names().schema_name())
+/// Offers the index of aggregates for a large outbox whose newest events have some.
+async fn offer_aggregate_index(cx: &SqlDoctorContext<'_>) -> CheckResult {
+    const WITH_AGGREGATE: &str =
+        "SELECT id FROM (SELECT id, aggregate_id FROM {outbox} ORDER BY id DESC LIMIT 1000) AS newest
+         WHERE aggregate_id IS NOT NULL LIMIT 1";
+    let store = cx.store;
+    let estimate = store.statement(store.dialect.doctor.outbox_rows, &store.catalogue_params("outbox"));
+    let rows = store.db.query_one_raw(estimate).await?.map_or(Ok(0), |row| bytes(&row, "n"))?;
+    if rows < cx.options.large_table
+        || aggregate_index::exists(store).await?
+        || store.search(WITH_AGGREGATE, &Params::default()).await?.is_empty()
+    {
+        return Ok(Vec::new());
+    }
+    Ok(vec![no_aggregate_index(
+        rows,
+        store.statement(store.dialect.doctor.create_aggregate_index, &Params::default()).sql,
+    )])
 }
 
 async fn number(cx: &SqlDoctorContext<'_>, sql: &str) -> Result<i64, super::CheckFailed> {
@@ -259,7 +272,7 @@ async fn purges(cx: &SqlDoctorContext<'_>) -> CheckResult {
 async fn versions(cx: &SqlDoctorContext<'_>, sql: &Postgres) -> CheckResult {
     let mut findings = Vec::new();
     for (_, name) in GROWING_TABLES {
-        let statement = cx.store.statement(sql.versions, &table_params(cx, name));
+        let statement = cx.store.statement(sql.versions, &cx.store.catalogue_params(name));
         let Some(row) = cx.store.db.query_one_raw(statement).await? else { continue };
         let cleaned: Option<DateTime<Utc>> = row.try_get("", "cleaned")?;
         let live = bytes(&row, "live")?;
@@ -304,7 +317,7 @@ async fn index_size(cx: &SqlDoctorContext<'_>, sql: &Postgres) -> CheckResult {
 async fn free_in_tables(cx: &SqlDoctorContext<'_>, sql: &MySql) -> CheckResult {
     let mut findings = Vec::new();
     for (_, name) in GROWING_TABLES {
-        let statement = cx.store.statement(sql.free, &table_params(cx, name));
+        let statement = cx.store.statement(sql.free, &cx.store.catalogue_params(name));
         let Some(row) = cx.store.db.query_one_raw(statement).await? else { continue };
         let table = cx.store.names.qualified(name);
         let space = (bytes(&row, "used")?, bytes(&row, "free")?);

@@ -5,21 +5,25 @@ use crate::{
     sql::template::Params,
     store::{
         SeaOrmStore,
-        clock::clock,
-        control::{archive, backfills, registry},
+        control::{archive, backfills, registry, submissions},
         convert::store_error,
         operators::signals::signals,
+        pacing, unhandled,
         upkeep::ahead,
     },
 };
 use async_trait::async_trait;
 use chrono::{DateTime, Utc};
 use outbox_core::{
-    Archive, ErrorClass, EventName, OutboxTools, RowId, StoreError,
-    operate::{BackfillRun, EventSignals, ListRequest, OperateError, Purge, Signals},
-    spi::{delivery::Table, doctor::ExpiredLease},
+    Archive, ErrorClass, EventName, MessageId, OutboxTools, RowId, StoreError,
+    operate::{BackfillBacklog, BackfillRun, EventSignals, ListRequest, OperateError, Purge, Signals},
+    spi::{
+        delivery::Table,
+        doctor::{ExpiredLease, UnhandledEvents},
+    },
 };
 use sea_orm::{DbErr, QueryResult};
+use std::time::Duration;
 
 const UNAVAILABLE: &str = "SELECT f.last_error FROM {outbox} AS f
          WHERE {failing f} AND f.error_class = :class AND f.event_type = :event_type AND f.event_version = :event_version
@@ -36,16 +40,16 @@ const EXPIRED: &str = "SELECT id, claimed_by, lease_expires_at
 
 #[async_trait]
 impl OutboxTools for SeaOrmStore {
-    async fn clock(&self) -> Result<DateTime<Utc>, StoreError> {
-        clock(self, None).await.map_err(|error| store_error("read the clock", error))
-    }
-
     async fn purgeable(&self, purge: &Purge) -> Result<u64, StoreError> {
         self.count_purgeable(purge).await
     }
 
-    async fn forget_program(&self, program: &str) -> Result<bool, StoreError> {
+    async fn forget_program(&self, program: &str) -> Result<bool, OperateError> {
         registry::forget_program(self, program).await
+    }
+
+    async fn unhandled_events(&self) -> Result<Vec<UnhandledEvents>, StoreError> {
+        unhandled::count(self).await.map_err(|error| store_error("count the events without a handler", error))
     }
 
     fn archived_to(mut self, archive: Archive) -> Self {
@@ -99,6 +103,24 @@ impl OutboxTools for SeaOrmStore {
 
     async fn cancel_backfill(&self, name: &str, by: &str) -> Result<BackfillRun, OperateError> {
         backfills::cancel(self, name, by).await
+    }
+
+    async fn backfill_backlog(&self, run: MessageId) -> Result<BackfillBacklog, StoreError> {
+        pacing::of_run(self, run).await.map_err(|error| store_error("count the events of a backfill", error))
+    }
+
+    async fn begin_submission(&self, id: MessageId, retention: Duration) -> Result<bool, StoreError> {
+        submissions::begin(self, id, retention).await.map_err(|error| store_error("record the form", error))
+    }
+
+    async fn end_submission(&self, id: MessageId, result: Option<&str>) -> Result<(), StoreError> {
+        submissions::end(self, id, result)
+            .await
+            .map_err(|error| store_error("record the result of the form", error))
+    }
+
+    async fn submission_result(&self, id: MessageId) -> Result<Option<String>, StoreError> {
+        submissions::result(self, id).await.map_err(|error| store_error("read the result of the form", error))
     }
 }
 

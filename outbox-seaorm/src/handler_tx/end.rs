@@ -66,6 +66,11 @@ impl Finish for TransactionFinisher {
             Ok(())
         })
     }
+
+    fn blocks_store(&self) -> bool {
+        let open = self.call.as_ref().and_then(|call| call.open());
+        open.is_some_and(|tx| tx.get_database_backend() == DbBackend::Sqlite)
+    }
 }
 
 impl Drop for TransactionFinisher {

@@ -6,6 +6,9 @@ use outbox_core::EventBuffer;
 use sea_orm::{ActiveModelTrait, ConnectionTrait, IntoActiveModel, ModelTrait, TransactionTrait};
 use std::future::Future;
 
+/// Pairs of a header's name and the field name of its column.
+pub(crate) type HeaderColumns = &'static [(&'static str, &'static str)];
+
 /// A struct whose root (its SeaORM active model) is saved together with the events that it has raised. Implement it
 /// with `#[derive(Aggregate)]`.
 ///
@@ -29,6 +32,8 @@ pub trait Aggregate {
     const VERSION_COLUMN: Option<&'static str> = None;
     /// Whether the aggregate's events get [numbers](crate::MessageContext::event_number).
     const NUMBERED: bool = false;
+    /// The headers that the events get from columns of the root: pairs of a header's name and a field's name.
+    const HEADERS: &'static [(&'static str, &'static str)] = &[];
 
     /// Version of a saved root; `None` without a version column.
     fn version(saved: &Self::Model) -> Option<i64> {

@@ -2,9 +2,11 @@
 
 use super::{
     Aggregate, Operation, OutboxEntity, Raising, SaveError, Transaction,
+    entity::note_use,
+    headers::add_headers,
     insert::KeyLocks,
     key::key_text,
-    root::{by_key, locked_model, require_root},
+    root::{by_key, locked_model, refresh, require_root},
     running::one_at_a_time,
     savepoint::require_open,
     scope,
@@ -12,12 +14,14 @@ use super::{
 };
 use outbox_core::{Envelope, MessageId, Raisable};
 use sea_orm::{EntityTrait, IntoActiveModel, ModelTrait, QueryFilter, sea_query::Expr};
+use std::collections::BTreeMap;
 
 /// Appends an event of a row within the caller's transaction, after `update_many` or SQL has changed it. For a row that you
 /// delete, call it before.
 ///
 /// Only the primary key of the model is used. The call counts as a save: it locks the row until the transaction ends, so the
-/// event is in order with the row's others, and it increments the version column.
+/// event is in order with the row's others, and it increments the version column. If the entity has
+/// [headers](OutboxEntity::HEADERS), one more statement reads them from the row.
 ///
 /// Don't use it to announce rows that you have only read, as for a new search index. Their values can change before the lock, so
 /// the event would be older than the one before it. A [`Backfill`](crate::Backfill) does that safely.
@@ -32,6 +36,7 @@ pub async fn append_for<M: ModelTrait<Entity = E>, E: OutboxEntity + EntityTrait
     event: impl Raisable,
 ) -> Result<MessageId, SaveError> {
     let envelope = Envelope::new(&event)?;
+    note_use::<E>();
     one_at_a_time(tx, append_to_row::<E>(tx, model, envelope)).await
 }
 
@@ -60,7 +65,15 @@ async fn append_to_row<E: OutboxEntity>(
     if locker.were_seen() {
         super::on_save::journal::record_appended::<E>(tx, by_key(&root)?).await?;
     }
-    scope::store(tx, E::TABLES, &[envelope.with_aggregate_version(version).numbered_if(E::NUMBERED)], locks)
-        .await?;
+    let mut events = [envelope.with_aggregate_version(version).numbered_if(E::NUMBERED)];
+    if const { !E::HEADERS.is_empty() } {
+        let mut stored = model.clone();
+        if !scope::is_diverted() {
+            // Boxed, so that the future is no larger for other entities.
+            Box::pin(refresh(tx, &mut stored, true)).await?;
+        }
+        add_headers(&mut events, E::HEADERS, &stored, &BTreeMap::new())?;
+    }
+    scope::store(tx, E::TABLES, &events, locks).await?;
     Ok(message_id)
 }

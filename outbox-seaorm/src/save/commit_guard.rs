@@ -40,6 +40,8 @@ pub(super) enum Arming {
     Armed(CommitGuard),
     /// The connection is no plain transaction, or its database has no guard.
     Unavailable,
+    /// The connection is an executor that holds a pool.
+    Pool,
     /// The connection has turned out to be SeaORM's mock, and the attempt has consumed one of its results.
     Mock,
 }
@@ -58,7 +60,7 @@ impl CommitGuard {
                 return Ok(Arming::Mock);
             }
             if !sql.is_in_transaction(answer)? {
-                return Ok(Arming::Unavailable);
+                return Ok(Arming::Pool);
             }
         }
         let guard = Self { sql, number: GUARD_NUMBERS.lock().take() };
@@ -102,7 +104,9 @@ impl AtomicWrite {
     pub(super) async fn begin(tx: &impl ConnectionTrait) -> Result<Self, DbErr> {
         match CommitGuard::arm(tx).await? {
             Arming::Armed(guard) => Ok(Self(Some(guard))),
-            Arming::Unavailable | Arming::Mock => savepoint::begin(tx).await.map(|()| Self(None)),
+            Arming::Unavailable | Arming::Pool | Arming::Mock => {
+                savepoint::begin(tx).await.map(|()| Self(None))
+            }
         }
     }
 

@@ -1,9 +1,10 @@
 //! The settings of an entity whose plain saves raise events.
 
-use super::Aggregate;
-use crate::sql::names::TableNames;
+use super::{Aggregate, HeaderColumns};
+use crate::sql::{entity_table::EntityTable, names::TableNames};
+use parking_lot::RwLock;
 use sea_orm::{EntityTrait, IntoActiveModel, ModelTrait};
-use std::marker::PhantomData;
+use std::{any::TypeId, collections::BTreeMap, marker::PhantomData};
 
 /// An entity that raises events without an aggregate: with [`raising`](super::Raise::raising),
 /// [`append_for`](super::append_for) or [`on_save`](crate::on_save).
@@ -30,6 +31,33 @@ pub trait OutboxEntity:
     const VERSION_COLUMN: Option<&'static str> = None;
     /// Whether the events of each row get [numbers](crate::MessageContext::event_number).
     const NUMBERED: bool = false;
+    /// The headers that each row's events get from its columns: pairs of a header's name and a field's name, such as
+    /// `("tenant", "tenant_id")`. If the column is NULL, the events have no such header.
+    const HEADERS: &'static [(&'static str, &'static str)] = &[];
+}
+
+/// A table whose rows are saved with events.
+#[derive(Clone, Debug)]
+pub(super) struct SavedTable {
+    pub(super) table: EntityTable,
+    /// The `name` of its entity or aggregate.
+    pub(super) name: &'static str,
+    pub(super) outbox: TableNames,
+}
+
+/// The entities that have raised an event in this process. No macro registers one whose [`OutboxEntity`] is written by hand.
+static USED: RwLock<BTreeMap<TypeId, SavedTable>> = RwLock::new(BTreeMap::new());
+
+/// Shows an entity to the later checks for risks.
+pub(super) fn note_use<E: OutboxEntity>() {
+    if !USED.read().contains_key(&TypeId::of::<E>()) {
+        let saved = SavedTable { table: EntityTable::of::<E>(), name: E::NAME, outbox: E::TABLES };
+        USED.write().insert(TypeId::of::<E>(), saved);
+    }
+}
+
+pub(super) fn used_entities() -> Vec<SavedTable> {
+    USED.read().values().cloned().collect()
 }
 
 /// A compile-time check that an aggregate has the same settings as its [`OutboxEntity`].
@@ -46,12 +74,27 @@ pub trait WithoutEntity {
 impl<A> WithoutEntity for Settings<A> {}
 
 impl<A: Aggregate<Model: ModelTrait<Entity = E>>, E: OutboxEntity> Settings<A> {
-    /// Whether the aggregate and its entity have the same name, tables, version column and numbering.
+    /// Whether the aggregate and its entity have the same name, tables, version column, numbering and headers.
     pub const AGREE: bool = is_same(Some(A::AGGREGATE_TYPE), Some(E::NAME))
         && A::NUMBERED == E::NUMBERED
+        && includes(A::HEADERS, E::HEADERS)
+        && includes(E::HEADERS, A::HEADERS)
         && is_same(A::VERSION_COLUMN, E::VERSION_COLUMN)
         && is_same(A::TABLES.schema_name(), E::TABLES.schema_name())
         && is_same(Some(A::TABLES.prefix_text()), Some(E::TABLES.prefix_text()));
+}
+
+/// Whether `all` has each of the `wanted` headers, with the same column.
+const fn includes(all: HeaderColumns, wanted: HeaderColumns) -> bool {
+    let [(header, field), further @ ..] = wanted else { return true };
+    let mut candidates = all;
+    while let [(other_header, other_field), rest @ ..] = candidates {
+        if is_same(Some(header), Some(other_header)) && is_same(Some(field), Some(other_field)) {
+            return includes(all, further);
+        }
+        candidates = rest;
+    }
+    false
 }
 
 /// Compares two optional strings in a const context, where `==` isn't available.

@@ -12,8 +12,8 @@ pub enum SaveError {
     /// An event can't be stored.
     #[error(transparent)]
     Event(#[from] EventError),
-    /// The database, SeaORM or a hook of the entity returned an error. Try again if [`is_transient`](Self::is_transient) is
-    /// true.
+    /// The database, SeaORM or a hook of the entity returned an error. Try again a few times if
+    /// [`is_transient`](Self::is_transient) is true.
     #[error(transparent)]
     Database(DbErr),
     /// The outbox tables are missing or outdated.
@@ -119,6 +119,9 @@ impl SaveError {
     /// Returns whether to retry the save or the transaction. True after a deadlock or another conflict, a
     /// timeout, a lost connection, or a migration that has changed the type of a column. False if the outcome
     /// [is unknown](Self::is_unknown).
+    ///
+    /// Limit the retries to a few, because the cause can last. Behind PgBouncer with prepared statements, "cached plan must not
+    /// change result type" outlasts both retries and a restart of the service; run `RECONNECT` in PgBouncer's console.
     pub fn is_transient(&self) -> bool {
         match self {
             Self::Database(error) => {

@@ -11,7 +11,11 @@ use crate::{
         template::{Param, Params, statement},
     },
 };
-use outbox_core::{Envelope, MessageId, RowId, spi::count_written};
+use chrono::{DateTime, Utc};
+use outbox_core::{
+    Envelope, MessageId, RowId,
+    spi::{count_written, test_time},
+};
 use sea_orm::{ConnectionTrait, DbBackend, DbErr, Statement};
 use std::collections::BTreeSet;
 
@@ -20,6 +24,8 @@ const COLUMNS: &str = "message_id, event_type, event_version, aggregate_type, ag
 /// The additional columns of an INSERT in which an event is scheduled or has a deadline. Other inserts omit
 /// them, because the column defaults are cheaper.
 const TIME_COLUMNS: &str = ", available_at, turn_at, give_up_at";
+/// The additional columns of an INSERT whose time is that of a test's clock.
+const TEST_TIME_COLUMNS: &str = ", available_at, turn_at, give_up_at, created_at";
 
 /// The maximum size of the payloads and headers in one INSERT. MySQL's packet limit is 16 MiB by default, 4
 /// MiB on older servers; a single payload has at most 1 MiB.
@@ -168,14 +174,21 @@ fn insert_statement(
     guard: &'static str,
     once: &'static str,
 ) -> Statement {
-    let has_times = envelopes.iter().any(has_times);
-    let rows = envelopes
-        .iter()
-        .map(|envelope| row(dialect, envelope, has_times).with("guard", Param::Sql(guard)))
-        .collect();
+    let now = test_time();
+    let (columns, values) = match now {
+        Some(_) => (TEST_TIME_COLUMNS, Some(", :due, :due, :give_up_at, :now")),
+        None if envelopes.iter().any(has_times) => (TIME_COLUMNS, Some(", :due, :due, :give_up_at")),
+        None => ("", None),
+    };
+    let row = |envelope| {
+        let times =
+            values.map_or(Param::Sql(""), |sql| Param::Each(sql, vec![times(dialect, envelope, now)]));
+        row(dialect, envelope).with("times", times).with("guard", Param::Sql(guard))
+    };
+    let rows = envelopes.iter().map(row).collect();
     let params = Params::default()
         .with("columns", Param::Sql(COLUMNS))
-        .with("times", Param::Sql(if has_times { TIME_COLUMNS } else { "" }))
+        .with("times", Param::Sql(columns))
         .with("rows", Param::Each(dialect.insert_row, rows))
         .with("once", Param::Sql(once));
     let sql = "INSERT INTO {outbox} (:columns:times) VALUES :rows :once";
@@ -186,18 +199,15 @@ fn has_times(envelope: &Envelope) -> bool {
     envelope.due.is_some() || envelope.give_up_after().is_some()
 }
 
-fn row(dialect: &Dialect, envelope: &Envelope, has_times: bool) -> Params {
-    let times = || {
-        let due = dialect.due(envelope.due);
-        let give_up_at =
-            envelope.give_up_after().map_or(Param::Sql("NULL"), |limit| dialect.after(due.clone(), limit));
-        Params::default().with("due", due).with("give_up_at", give_up_at)
-    };
+fn times(dialect: &Dialect, envelope: &Envelope, now: Option<DateTime<Utc>>) -> Params {
+    let due = dialect.due(now, envelope.due);
+    let give_up_at =
+        envelope.give_up_after().map_or(Param::Sql("NULL"), |limit| dialect.after(due.clone(), limit));
+    dialect.at(now).with("due", due).with("give_up_at", give_up_at)
+}
+
+fn row(dialect: &Dialect, envelope: &Envelope) -> Params {
     Params::default()
-        .with(
-            "times",
-            if has_times { Param::Each(", :due, :due, :give_up_at", vec![times()]) } else { Param::Sql("") },
-        )
         .with("message_id", envelope.message_id.as_uuid())
         .with("event_type", envelope.event_type.as_ref())
         .with("event_version", i32::from(envelope.event_version))

@@ -16,7 +16,7 @@ pub(super) fn key_text<A: Aggregate>(saved: &A::Model) -> Result<String, SaveErr
 
 /// Formats a primary key as text. The error is the name of a column type that has no text form.
 pub(crate) fn text_of(key: ValueTuple) -> Result<String, String> {
-    key.into_iter().map(|value| part_text(&value)).collect::<Result<_, _>>().map(join)
+    key.into_iter().map(|value| value_text(&value)).collect::<Result<_, _>>().map(join)
 }
 
 /// Whether a row can be a junction row that exists already. SeaORM tolerates inserting one only if its primary key is composite.
@@ -41,7 +41,8 @@ fn hex(bytes: &[u8]) -> String {
     })
 }
 
-fn part_text(value: &Value) -> Result<String, String> {
+/// Formats one value as text. The error is the name of its type.
+pub(super) fn value_text(value: &Value) -> Result<String, String> {
     let text = match value {
         Value::String(Some(text)) => text.clone(),
         Value::Uuid(Some(id)) => id.to_string(),
@@ -105,14 +106,14 @@ mod tests {
     fn every_common_key_type_has_a_text() {
         let id = uuid::Uuid::from_u128(7);
         let texts = [Value::from(-5), 5_u64.into(), "a/b".into(), id.into(), vec![1_u8, 255].into()];
-        let texts: Vec<_> = texts.iter().map(part_text).collect();
+        let texts: Vec<_> = texts.iter().map(value_text).collect();
         assert_eq!(
             texts,
             ["-5", "5", "a/b", "00000000-0000-0000-0000-000000000007", "01ff"].map(|t| Ok(t.to_owned()))
         );
         let time = DateTime::parse_from_rfc3339("2026-12-20T01:00:00+01:00").unwrap();
-        assert_eq!(part_text(&time.into()), part_text(&time.to_utc().into()));
-        assert_eq!(part_text(&1.5_f64.into()), Err("Double".to_owned()));
+        assert_eq!(value_text(&time.into()), value_text(&time.to_utc().into()));
+        assert_eq!(value_text(&1.5_f64.into()), Err("Double".to_owned()));
     }
 
     #[test]

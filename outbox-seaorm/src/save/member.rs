@@ -2,6 +2,7 @@
 
 use super::{
     Aggregate, EventBatch, Members, Operation, SaveError, SaveState,
+    headers::add_headers,
     insert::KeyLocks,
     key::key_text,
     last_save,
@@ -36,7 +37,7 @@ impl<'a, A: Aggregate> Member<'a, A> {
     }
 }
 
-/// Builds the envelopes of a saved root's events, with its primary key and version.
+/// Builds the envelopes of a saved root's events, with its primary key, version and headers.
 pub(super) fn envelopes<A: Aggregate>(
     events: &EventBuffer<A::Model>,
     saved: &A::Model,
@@ -51,7 +52,11 @@ pub(super) fn envelopes<A: Aggregate>(
             .with_aggregate_version(version)
             .numbered_if(A::NUMBERED)
     };
-    Ok(events.resolve(saved)?.into_iter().map(of_root).collect())
+    let mut envelopes = events.resolve(saved)?;
+    if const { !A::HEADERS.is_empty() } {
+        add_headers(&mut envelopes, A::HEADERS, saved, events.headers())?;
+    }
+    Ok(envelopes.into_iter().map(of_root).collect())
 }
 
 impl<A: Aggregate, T: BegunTransaction> Members<T> for Member<'_, A> {
@@ -74,9 +79,11 @@ impl<A: Aggregate, T: BegunTransaction> Members<T> for Member<'_, A> {
         // After the version, whose error says more.
         WrittenRow::check::<A>(tx, &root, events, operation).await?;
         // A mock would have no result for that check.
-        let needs_evidence = (events.is_empty() || scope::is_without_events()) && !scope::is_capturing();
-        let evidence = needs_evidence.then(|| WrittenRow::of::<A>(&root, events, operation)).flatten();
-        let is_locked = is_changed(&root) || events.has_ordered();
+        let needs_evidence =
+            (events.is_empty() || scope::is_without_events()) && !tx.is_top_level() && !scope::is_capturing();
+        let unsaved = needs_evidence.then(|| root.clone());
+        let is_written = is_changed(&root);
+        let is_locked = is_written || events.has_ordered();
         let written = write_advanced::<A>(tx, root, operation).await;
         let mut saved = written.map_err(|error| match error {
             SaveError::Database(DbErr::RecordNotUpdated) => {
@@ -85,11 +92,16 @@ impl<A: Aggregate, T: BegunTransaction> Members<T> for Member<'_, A> {
             error => error,
         })?;
         // With a version column, the UPDATE always changes the row, so SeaORM reads back its latest state.
-        let may_be_old = matches!(operation, Operation::Update | Operation::Save)
-            && A::VERSION_COLUMN.is_none()
-            && tx.get_database_backend() == DbBackend::MySql;
-        if may_be_old && is_locked && events.needs_model() && !scope::is_diverted() {
-            refresh(tx, &mut saved).await?;
+        let is_update = matches!(operation, Operation::Update | Operation::Save);
+        let may_be_old =
+            is_update && A::VERSION_COLUMN.is_none() && tx.get_database_backend() == DbBackend::MySql;
+        let needs_model = may_be_old && is_locked && events.needs_model();
+        // An `ActiveModelEx` without a change isn't read back at all.
+        let needs_headers = const { !A::HEADERS.is_empty() }
+            && !events.is_empty()
+            && (may_be_old || (is_update && !is_written));
+        if (needs_model || needs_headers) && !scope::is_diverted() {
+            refresh(tx, &mut saved, is_locked).await?;
         }
         let mut batches = Vec::new();
         if !events.is_empty() {
@@ -99,7 +111,10 @@ impl<A: Aggregate, T: BegunTransaction> Members<T> for Member<'_, A> {
                 locks,
             });
         }
-        self.written = evidence.map(|row| row.saved_as::<A>(&saved));
+        self.written = match unsaved {
+            Some(root) => WrittenRow::record::<A, T>(tx, &root, saved.clone(), events, operation).await?,
+            None => None,
+        };
         self.saved = Some(saved);
         Ok(batches)
     }

@@ -1,7 +1,9 @@
 //! Raises events on the save of a plain `ActiveModel`, which is wrapped as an aggregate.
 
 use super::{
-    Aggregate, Operation, OutboxConnection, OutboxEntity, SaveError, require_deleted,
+    Aggregate, Operation, OutboxConnection, OutboxEntity, SaveError,
+    entity::note_use,
+    require_deleted,
     root::locked_model,
     save,
     version::{stored_version, version_column},
@@ -131,6 +133,7 @@ impl<E: OutboxEntity> Raising<E> {
     }
 
     async fn write<C: OutboxConnection>(mut self, db: &C, operation: Operation) -> Result<E::Model, DbErr> {
+        note_use::<E>();
         save(&mut self, db, operation).await.map_err(as_seaorm_error)
     }
 }
@@ -151,6 +154,7 @@ impl<E: OutboxEntity> Aggregate for Raising<E> {
     const TABLES: TableNames = E::TABLES;
     const VERSION_COLUMN: Option<&'static str> = E::VERSION_COLUMN;
     const NUMBERED: bool = E::NUMBERED;
+    const HEADERS: &'static [(&'static str, &'static str)] = E::HEADERS;
 
     fn version(saved: &E::Model) -> Option<i64> {
         stored_version(saved, version_column::<Self>().ok()??).ok()

@@ -177,17 +177,20 @@ async fn write_no_row(tx: &impl ConnectionTrait, table: TableRef, key: &'static 
     }
 }
 
-/// Reloads a saved root from the latest version of its row, on MySQL. The transaction must have locked the
-/// row.
+/// Reloads a root. If the transaction has locked the row, this reads its latest version.
 ///
-/// SeaORM reads the root back from the transaction's snapshot, which has an older row unless the UPDATE has
+/// On MySQL, SeaORM reads the root back from the transaction's snapshot, which has an older row unless the UPDATE has
 /// changed a value.
-pub(super) async fn refresh<M: ModelTrait>(tx: &impl ConnectionTrait, saved: &mut M) -> Result<(), DbErr> {
+pub(super) async fn refresh<M: ModelTrait>(
+    tx: &impl ConnectionTrait,
+    saved: &mut M,
+    is_locked: bool,
+) -> Result<(), DbErr> {
     let dialect = Dialect::of(tx.get_database_backend())?;
     let columns = <M::Entity as EntityTrait>::PrimaryKey::iter().map(PrimaryKeyToColumn::into_column);
     let select = columns.fold(M::Entity::find(), |select, key| select.filter(key.eq(saved.get(key))));
     let mut select = select.build(dialect.backend);
-    select.sql.push_str(dialect.fragment("latest").unwrap_or_default());
+    select.sql.push_str(dialect.fragment("latest").filter(|_| is_locked).unwrap_or_default());
     if let Some(stored) = M::Entity::find().from_raw_sql(select).one(tx).await? {
         for column in <M::Entity as EntityTrait>::Column::iter() {
             saved.try_set(column, stored.get(column))?;

@@ -3,7 +3,10 @@
 //! It is one type, whether the save has begun a transaction or writes on the caller's handle. So the code of each entity is
 //! compiled only once.
 
-use super::commit_guard::{Arming, CommitGuard};
+use super::{
+    commit_guard::{Arming, CommitGuard},
+    is_outbox_transaction, is_pool,
+};
 use crate::connection::{Closing, begin_on};
 use async_trait::async_trait;
 use sea_orm::{
@@ -18,7 +21,7 @@ pub struct SaveTransaction<'a, T>(Kind<'a, T>);
 
 enum Kind<'a, T> {
     /// A transaction that the save has begun, which may be nested in the caller's.
-    Begun { tx: Closing<T>, is_mock: bool },
+    Begun { tx: Closing<T>, is_mock: bool, is_top_level: bool },
     /// A savepoint on the handle of the caller's plain transaction.
     Guarded(&'a dyn DynConnection<T>, CommitGuard),
 }
@@ -41,12 +44,23 @@ impl<'a, T: BegunTransaction> SaveTransaction<'a, T> {
     where
         C: ConnectionTrait + TransactionTrait<Transaction = T>,
     {
-        let is_mock = match CommitGuard::arm(db).await? {
-            Arming::Armed(guard) => return Ok(Self(Kind::Guarded(db, guard))),
-            Arming::Unavailable => false,
-            Arming::Mock => true,
-        };
-        Ok(Self(Kind::Begun { tx: begin_on(db).await?, is_mock }))
+        let arming = CommitGuard::arm(db).await?;
+        if let Arming::Armed(guard) = arming {
+            return Ok(Self(Kind::Guarded(db, guard)));
+        }
+        let is_mock = matches!(arming, Arming::Mock);
+        let is_top_level = is_pool::<C>() || matches!(arming, Arming::Pool);
+        Ok(Self(Kind::Begun { tx: begin_on(db).await?, is_mock, is_top_level }))
+    }
+
+    /// Whether [`commit`](Self::commit) is known to store the save, and not only to release a savepoint.
+    pub(super) fn is_top_level(&self) -> bool {
+        matches!(self.0, Kind::Begun { is_top_level: true, .. })
+    }
+
+    /// Whether the save can be part of a transaction whose end the library doesn't see.
+    pub(super) fn hides_outcome(&self) -> bool {
+        !self.is_top_level() && !is_outbox_transaction::<T>()
     }
 
     /// Whether beginning the save has consumed a result of SeaORM's mock.

@@ -5,10 +5,10 @@
 //! could also write concurrently, and have those writes rolled back.
 
 use super::{
-    is_outbox_transaction,
+    is_outbox_transaction, scope,
     transaction::{BEGIN_WRITE, KEEP_WRITE, UNDO_WRITE, check_ended},
 };
-use crate::sql::rejects_values;
+use crate::sql::{Fault, fault, rejects_values};
 use sea_orm::{ConnectionTrait, DbBackend, DbErr};
 use std::future::Future;
 
@@ -44,6 +44,20 @@ pub(super) async fn around<T, E: From<DbErr>>(
 ) -> Result<T, E> {
     begin(tx).await?;
     end(tx, write.await).await
+}
+
+/// Runs a write to the outbox's tables. Inside `without_events`, it is left out if the database or the login lacks them.
+pub(super) async fn if_outbox_exists(
+    tx: &impl ConnectionTrait,
+    write: impl Future<Output = Result<(), DbErr>>,
+) -> Result<(), DbErr> {
+    if !scope::is_without_events() {
+        return write.await;
+    }
+    match around(tx, write).await {
+        Err(error) if matches!(fault(&error), Fault::Schema | Fault::Denied) => Ok(()),
+        result => result,
+    }
 }
 
 /// Runs `write`, and undoes it and returns `None` if the database rejects its values. This savepoint has another name, so `write` can

@@ -6,7 +6,7 @@ use crate::sql::{
     template::{Param, Params, statement},
 };
 use chrono::{DateTime, Utc};
-use outbox_core::{DueTime, ErrorClass, MessageId};
+use outbox_core::{DueTime, ErrorClass, MessageId, spi::test_time};
 use sea_orm::{DbErr, QueryResult};
 
 const STATE: &str =
@@ -56,7 +56,7 @@ impl Outbox {
     /// [`SaveError::Ordered`] for an event with an ordering key; the database's error.
     pub async fn cancel(&self, tx: &impl Transaction, id: MessageId) -> Result<ScheduleChange, SaveError> {
         let params = Dialect::of(tx.get_database_backend())?
-            .at(None)
+            .at(test_time())
             .with("class", ErrorClass::Skipped.as_str())
             .with("cancelled", CANCELLED);
         self.change(tx, id, |_| Ok(Param::Each(CANCEL, vec![params]))).await
@@ -74,7 +74,7 @@ impl Outbox {
         due: DueTime,
     ) -> Result<ScheduleChange, SaveError> {
         let dialect = Dialect::of(tx.get_database_backend())?;
-        let due = dialect.due(Some(due.storable()));
+        let due = dialect.due(test_time(), Some(due.storable()));
         let moved = |row: &QueryResult| {
             let old: DateTime<Utc> = row.try_get("", "available_at")?;
             let give_up_at = row.try_get::<Option<DateTime<Utc>>>("", "give_up_at")?;

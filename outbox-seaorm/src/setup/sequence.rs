@@ -46,7 +46,7 @@ impl Sequence {
             code: "sequence-cached",
             subject: target.tables.raw(table),
             impact: Impact::Risk,
-            what: format!("each session takes {cache} ids at once from the sequence {name}"),
+            what: format!("each session takes {cache} ids at a time from the sequence {name}"),
             why: REORDERS,
             fix: format!("run {}", code(&format!("ALTER SEQUENCE {name} CACHE 1"))),
         })

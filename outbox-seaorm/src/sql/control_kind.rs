@@ -59,6 +59,8 @@ kinds! {
     Archive = "archive",
     /// The time up to which finished rows may have been deleted.
     Deleted = "deleted",
+    /// A submitted form of the console, with its result.
+    Submission = "submission",
 }
 
 /// The start of each kind of pause. [`Pause::kind`] follows it.

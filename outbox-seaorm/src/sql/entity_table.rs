@@ -15,8 +15,16 @@ const FOREIGN_TABLES: &str =
       JOIN pg_class AS c ON c.relname = t.name JOIN pg_namespace AS n ON n.oid = c.relnamespace
      WHERE c.relkind = 'f' AND COALESCE(n.nspname = t.schema, pg_table_is_visible(c.oid))";
 
+/// The schema in which PostgreSQL finds a table, or would create it.
+const SCHEMA_OF_TABLE: &str =
+    "SELECT COALESCE((SELECT n.nspname FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace
+     WHERE c.oid = to_regclass($1)), current_schema())::text";
+
+const VIEW_ON_MYSQL: &str = "SELECT 1 FROM information_schema.TABLES
+     WHERE TABLE_SCHEMA = COALESCE(?, DATABASE()) AND TABLE_NAME = ? AND TABLE_TYPE = 'VIEW'";
+
 /// The table of an entity.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct EntityTable {
     pub(super) schema: Option<String>,
     pub(crate) name: &'static str,
@@ -26,6 +34,27 @@ impl EntityTable {
     pub(crate) fn of<E: EntityTrait>() -> Self {
         let entity = E::default();
         Self { schema: entity.schema_name().map(str::to_owned), name: entity.table_name() }
+    }
+
+    /// Adds the schema that the connection uses for this table, unless the entity names one.
+    pub(crate) async fn with_schema(&self, db: &impl ConnectionTrait) -> Result<Self, DbErr> {
+        let backend = db.get_database_backend();
+        let query = match backend {
+            _ if self.schema.is_some() => return Ok(self.clone()),
+            DbBackend::Postgres => {
+                Statement::from_sql_and_values(backend, SCHEMA_OF_TABLE, [self.quoted(backend).into()])
+            }
+            DbBackend::MySql => Statement::from_string(backend, "SELECT CAST(DATABASE() AS CHAR)"),
+            _ => Statement::from_string(backend, "SELECT 'main'"),
+        };
+        let schema = db.query_one_raw(query).await?.map(|row| row.try_get_by_index(0)).transpose()?;
+        Ok(Self { schema: schema.flatten(), name: self.name })
+    }
+
+    pub(crate) async fn is_view_on_mysql(&self, db: &impl ConnectionTrait) -> Result<bool, DbErr> {
+        let values: [Value; 2] = [self.schema.clone().into(), self.name.into()];
+        let query = Statement::from_sql_and_values(DbBackend::MySql, VIEW_ON_MYSQL, values);
+        Ok(db.query_one_raw(query).await?.is_some())
     }
 
     /// Returns the quoted schema and a dot, or nothing if the entity names no schema.

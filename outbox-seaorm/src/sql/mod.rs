@@ -33,6 +33,7 @@ pub(crate) use error_codes::{
     may_undo_transaction, refuses_lock, rejected_text, rejects_null, rejects_values, unconfirmed,
     undoes_transaction,
 };
+pub(crate) use mysql::with_variable;
 pub(crate) use postgres::count_in_one_request;
 #[cfg(feature = "postgres")]
 pub(crate) use session::own_session;
@@ -70,6 +71,16 @@ pub(crate) fn any_of(conditions: impl Iterator<Item = Expr>) -> Option<Expr> {
         }
     }
     level.pop()
+}
+
+/// The locks for which the statements of a transaction wait at most one second.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LockTimeout {
+    None,
+    /// PostgreSQL has only one timeout, so there it includes tables.
+    Rows,
+    /// On MySQL, it includes metadata locks.
+    RowsAndTables,
 }
 
 /// The statements of one backend, as templates with placeholders for values and table names (see [`template`]).
@@ -133,9 +144,9 @@ pub(crate) struct Dialect {
     pub(crate) notify: Option<&'static str>,
     /// Expressions that change the planner settings of a transaction, so that outdated statistics can't cause a full scan.
     pub(crate) index_plans: Option<&'static str>,
-    /// Returns the SQL that configures a new transaction, given its idle timeout and whether it has a lock timeout of
-    /// one second. On PostgreSQL, the SQL also sets READ COMMITTED.
-    pub(crate) settings: fn(Duration, bool) -> Option<String>,
+    /// Returns the SQL that configures a new transaction, given its idle timeout and its lock timeout. On
+    /// PostgreSQL, the SQL also sets READ COMMITTED.
+    pub(crate) settings: fn(Duration, LockTimeout) -> Option<String>,
     /// Restores the session's timeouts, on backends where `settings` outlasts the transaction.
     pub(crate) restore_settings: Option<&'static str>,
     /// The queries for whether the server is writable, and which statements it is running. `None` for SQLite.
@@ -173,13 +184,26 @@ const SHARED_FRAGMENTS: &[(&str, &str)] = &[
     ),
     // A delivery that succeeds at its first attempt. In the outbox, the fragment is empty.
     // `replay` is the last column of an index. Without `+ 0`, PostgreSQL reads all of that index if it expects an empty table.
-    ("and_without_history", " AND error_class IS NULL AND replay + 0 = 0 AND attempts <= 1"),
+    (
+        "and_without_history",
+        " AND error_class IS NULL AND replay + 0 = 0 AND attempts <= 1 AND operator_reason IS NULL",
+    ),
     // A claimed, scheduled event whose `available_at` is still its due time. The argument is empty, or a table's alias with its dot.
     // `headers_with_due` sets `Envelope::DUE_HEADER` of such an event, which may have been moved since it was stored.
     // `catch_up_headers` also marks a traced event, so that its call begins a new trace.
     (
         "is_scheduled",
         "@ordered = 0 AND @available_at > @created_at AND @lease_token IS NOT NULL AND @error_class IS NULL",
+    ),
+    // The names of the events that have unfinished rows, with one lookup for each.
+    (
+        "waiting_names",
+        "WITH RECURSIVE walk (name) AS (
+            SELECT (SELECT event_type FROM {outbox} WHERE finished_at IS NULL AND event_type > '' ORDER BY event_type LIMIT 1)
+            UNION ALL
+            SELECT (SELECT event_type FROM {outbox} WHERE finished_at IS NULL AND event_type > walk.name ORDER BY event_type LIMIT 1)
+              FROM walk WHERE walk.name IS NOT NULL)
+        SELECT name FROM walk",
     ),
     // The id of the first dead letter that blocks a key.
     (
@@ -228,14 +252,14 @@ impl Dialect {
     }
 
     /// Returns the SQL expression for the due time of a new row, which is never in the past.
-    pub(crate) fn due(&self, due: Option<DueTime>) -> Param {
+    pub(crate) fn due(&self, now: Option<DateTime<Utc>>, due: Option<DueTime>) -> Param {
         match due {
             Some(DueTime::At(time)) => {
-                let params = self.at(None).with("time", self.time(time));
+                let params = self.at(now).with("time", self.time(time));
                 Param::Each("CASE WHEN :time > :now THEN :time ELSE :now END", vec![params])
             }
-            Some(DueTime::After(delay)) => self.later(None, delay),
-            None => Param::Sql(self.now),
+            Some(DueTime::After(delay)) => self.later(now, delay),
+            None => Param::Each(":now", vec![self.at(now)]),
         }
     }
 

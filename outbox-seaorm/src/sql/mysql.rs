@@ -10,20 +10,36 @@
 //!
 //! The collation ignores spaces at the end of a text, so comparisons of keys include their lengths.
 
-use super::{Dialect, probe::ServerProbeSql};
-use sea_orm::DbBackend;
+use super::{Dialect, LockTimeout, probe::ServerProbeSql};
+use sea_orm::{DbBackend, Statement};
 use std::time::Duration;
 
 /// Returns the SQL that saves the session's timeouts, and sets new ones for a transaction. The isolation level is set
 /// separately, before the transaction.
 #[allow(clippy::unnecessary_wraps)] // SQLite has none.
-fn settings(idle: Duration, has_lock_timeout: bool) -> Option<String> {
+fn settings(idle: Duration, locks: LockTimeout) -> Option<String> {
     // The maximum that a server on Windows accepts.
     let idle = idle.as_secs().min(2_147_483);
-    let wait = if has_lock_timeout { ", innodb_lock_wait_timeout = 1" } else { "" };
+    let wait = match locks {
+        LockTimeout::None => "",
+        LockTimeout::Rows => ", innodb_lock_wait_timeout = 1",
+        LockTimeout::RowsAndTables => ", innodb_lock_wait_timeout = 1, lock_wait_timeout = 1",
+    };
     Some(format!(
-        "SET @outbox_idle = @@wait_timeout, @outbox_lock = @@innodb_lock_wait_timeout, @outbox_autocommit = @@autocommit, wait_timeout = {idle}{wait}"
+        "SET @outbox_idle = @@wait_timeout, @outbox_lock = @@innodb_lock_wait_timeout, @outbox_table_lock = @@lock_wait_timeout, \
+         @outbox_autocommit = @@autocommit, wait_timeout = {idle}{wait}"
     ))
+}
+
+/// Sets a variable of MySQL and MariaDB for one SELECT, without a further round trip. Other backends get the query unchanged.
+pub(crate) fn with_variable(query: Statement, assignment: &str) -> Statement {
+    let Some(rest) = query.sql.strip_prefix("SELECT").filter(|_| query.db_backend == DbBackend::MySql) else {
+        return query;
+    };
+    // MySQL reads only one comment with hints.
+    let rest = rest.strip_prefix(" /*+").map_or_else(|| format!(" */{rest}"), str::to_owned);
+    let sql = format!("/*M! SET STATEMENT {assignment} FOR */ SELECT /*+ SET_VAR({assignment}){rest}");
+    Statement { sql, ..query }
 }
 
 pub(super) const DIALECT: Dialect = Dialect {
@@ -94,7 +110,8 @@ pub(super) const DIALECT: Dialect = Dialect {
     notify: None,
     index_plans: None,
     settings,
-    restore_settings: Some("SET wait_timeout = @outbox_idle, innodb_lock_wait_timeout = @outbox_lock, autocommit = @outbox_autocommit"),
+    restore_settings: Some("SET wait_timeout = @outbox_idle, innodb_lock_wait_timeout = @outbox_lock, \
+        lock_wait_timeout = @outbox_table_lock, autocommit = @outbox_autocommit"),
     probe: Some(ServerProbeSql {
         read_only: "SHOW VARIABLES WHERE Variable_name IN ('read_only', 'innodb_read_only') AND Value <> 'OFF'",
         sessions: "SHOW FULL PROCESSLIST",
@@ -118,6 +135,7 @@ pub(super) const DIALECT: Dialect = Dialect {
     earlier: ":now - INTERVAL :span MICROSECOND",
     fragments: &[
         ("ids", "IN (:ids)"),
+        ("durably", ""),
         ("lock", " FOR UPDATE"),
         ("skip_locked", " FOR UPDATE SKIP LOCKED"),
         // Ends the conditions of a scan that takes no locks itself. Locks each row that they select, unless another
@@ -182,6 +200,7 @@ pub(super) const DIALECT: Dialect = Dialect {
             "(SELECT wanted FROM JSON_TABLE(JSON_ARRAY(:ids), '$[*]' COLUMNS (wanted BIGINT PATH '$')) AS ids) AS list \
             STRAIGHT_JOIN @ FORCE INDEX (PRIMARY) WHERE id = wanted",
         ),
+        ("with_ids_of_query", "(:query) AS list STRAIGHT_JOIN @ FORCE INDEX (PRIMARY) WHERE id = wanted"),
         (
             "with_keys",
             "JSON_TABLE(JSON_ARRAY(:keys), '$[*]' COLUMNS ( \
@@ -194,6 +213,12 @@ pub(super) const DIALECT: Dialect = Dialect {
         // A correlated subquery can't use a range of the index. With this condition, it would read all rows that are due later.
         ("and_head_is_due", ""),
         ("is_of_route", "event_type = r.event_type"),
+        // For the same reason, `waiting_names` would read all unfinished rows. So only the first and the last name are looked up.
+        (
+            "may_wait",
+            "@ BETWEEN (SELECT MIN(event_type) FROM {outbox} {live_index} WHERE finished_at IS NULL) \
+                AND (SELECT MAX(event_type) FROM {outbox} {live_index} WHERE finished_at IS NULL)",
+        ),
         ("live_order", ""),
         ("live_key_index", "FORCE INDEX ({name:outbox_live_key})"),
         // With the statistics of an empty table, MySQL estimates that all rows have the same message id. These hints follow
@@ -225,6 +250,12 @@ pub(super) const DIALECT: Dialect = Dialect {
             "JSON_TABLE(:failed, '$[*]' COLUMNS (id BIGINT PATH '$.id', \
                 handler VARCHAR(200) CHARACTER SET utf8mb4 PATH '$.handler', class VARCHAR(32) PATH '$.class', \
                 error VARCHAR(2000) CHARACTER SET utf8mb4 PATH '$.error', fingerprint BIGINT PATH '$.fingerprint')) AS f",
+        ),
+        (
+            "replayed_rows",
+            "JSON_TABLE(:rows, '$[*]' COLUMNS (n INT PATH '$.n', id BIGINT PATH '$.id', replay INT PATH '$.replay', \
+                progress LONGTEXT CHARACTER SET utf8mb4 PATH '$.progress', reason TEXT CHARACTER SET utf8mb4 PATH '$.reason')) AS r \
+            STRAIGHT_JOIN {outbox} AS o{by_id} ON o.id = r.id",
         ),
         (
             "row_list",

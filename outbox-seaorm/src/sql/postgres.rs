@@ -42,9 +42,9 @@ macro_rules! runs {
 }
 
 #[allow(clippy::unnecessary_wraps)] // SQLite has none.
-fn settings(idle: Duration, has_lock_timeout: bool) -> Option<String> {
+fn settings(idle: Duration, locks: super::LockTimeout) -> Option<String> {
     let idle = idle.as_millis().min(i32::MAX.unsigned_abs().into());
-    let wait = if has_lock_timeout { "; SET LOCAL lock_timeout = 1000" } else { "" };
+    let wait = if locks == super::LockTimeout::None { "" } else { "; SET LOCAL lock_timeout = 1000" };
     Some(format!(
         "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL idle_in_transaction_session_timeout = {idle}{wait}"
     ))
@@ -142,10 +142,11 @@ pub(super) const DIALECT: Dialect = Dialect {
              WHERE walk.n < :limit)
         SELECT k FROM walk",
     heads: "SELECT r.k, h.id, h.event_type, h.event_version,
-            h.lease_token IS NULL AND h.available_at > :now AS backoff, h.available_at, h.created_at
+            h.lease_token IS NULL AND h.available_at > :now AS backoff, h.available_at, h.created_at,
+            h.lease_token IS NULL AND h.turn_at <= :now AS is_ready, h.turn_at
           FROM {key_list}
          CROSS JOIN LATERAL (
-            SELECT id, event_type, event_version, lease_token, available_at, created_at
+            SELECT id, event_type, event_version, lease_token, available_at, created_at, turn_at
               FROM {outbox}
              WHERE finished_at IS NULL AND ordering_key >= r.k AND ordering_key <= r.k AND replay = 0
              ORDER BY ordering_key, id LIMIT 1) AS h
@@ -236,6 +237,8 @@ pub(super) const DIALECT: Dialect = Dialect {
     earlier: ":now - make_interval(secs => :span)",
     fragments: &[
         ("ids", "= ANY(CAST(string_to_array(:ids, ',') AS bigint[]))"),
+        // The commit of the statement's transaction waits for the disk. A stricter setting stays.
+        ("durably", " RETURNING CASE WHEN current_setting('synchronous_commit') = 'off' THEN set_config('synchronous_commit', 'on', true) END"),
         ("lock", " FOR UPDATE"),
         ("skip_locked", " FOR UPDATE SKIP LOCKED"),
         ("and_lock_row", ""),
@@ -244,6 +247,7 @@ pub(super) const DIALECT: Dialect = Dialect {
         ("and_wait_briefly", " AND (SELECT set_config('lock_timeout', '1s', true)) IS NOT NULL"),
         ("by_id", ""),
         ("with_ids", "@ WHERE id {ids}"),
+        ("with_ids_of_query", "@ WHERE id = ANY(ARRAY(:query))"),
         ("with_keys", "@ WHERE ordering_key IN (:keys)"),
         ("delete", "DELETE"),
         ("and_same_length", ""),
@@ -285,6 +289,7 @@ pub(super) const DIALECT: Dialect = Dialect {
         ("live_index", ""),
         ("and_head_is_due", " AND turn_at <= :now"),
         ("is_of_route", "event_type = r.event_type"),
+        ("may_wait", "@ = ANY(ARRAY({waiting_names}))"),
         ("live_order", ""),
         ("live_key_index", ""),
         ("by_message", ""),
@@ -303,6 +308,11 @@ pub(super) const DIALECT: Dialect = Dialect {
         (
             "failure_list",
             "json_to_recordset(CAST(:failed AS json)) AS f (id bigint, handler text, class text, error text, fingerprint bigint)",
+        ),
+        (
+            "replayed_rows",
+            "json_to_recordset(CAST(:rows AS json)) AS r (n integer, id bigint, replay smallint, progress text, reason text) \
+            CROSS JOIN LATERAL (SELECT * FROM {outbox} WHERE id = r.id OFFSET 0) AS o",
         ),
         ("row_list", "json_to_recordset(CAST(:rows AS json)) AS r (k text, id bigint)"),
     ],

@@ -78,19 +78,22 @@ pub(super) const DIALECT: Dialect = Dialect {
     probe: None,
     limits: None,
     isolation: None,
+    // A comparison of both columns as a row would read all rows of the last event.
     walk_events: "WITH RECURSIVE walk (event, n) AS (
-            SELECT (SELECT json_array(o.event_type, o.event_version) FROM {outbox} AS o
-                     WHERE o.finished_at IS NULL AND (o.event_type, o.event_version) > (:event_type, :event_version)
-                     ORDER BY o.event_type, o.event_version LIMIT 1), 1
+            SELECT json_array(:event_type, :event_version), 0
             UNION ALL
-            SELECT (SELECT json_array(o.event_type, o.event_version) FROM {outbox} AS o
-                     WHERE o.finished_at IS NULL
-                       AND (o.event_type, o.event_version) > (json_extract(walk.event, '$[0]'), json_extract(walk.event, '$[1]'))
-                     ORDER BY o.event_type, o.event_version LIMIT 1), walk.n + 1
+            SELECT COALESCE(
+                   (SELECT json_array(o.event_type, o.event_version) FROM {outbox} AS o
+                     WHERE o.finished_at IS NULL AND unlikely(o.event_type = json_extract(walk.event, '$[0]'))
+                       AND o.event_version > json_extract(walk.event, '$[1]')
+                     ORDER BY o.event_version LIMIT 1),
+                   (SELECT json_array(o.event_type, o.event_version) FROM {outbox} AS o
+                     WHERE o.finished_at IS NULL AND o.event_type > json_extract(walk.event, '$[0]')
+                     ORDER BY o.event_type, o.event_version LIMIT 1)), walk.n + 1
               FROM walk
              WHERE walk.event IS NOT NULL AND walk.n < :limit)
         SELECT json_extract(event, '$[0]') AS event_type, json_extract(event, '$[1]') AS event_version
-          FROM walk WHERE event IS NOT NULL",
+          FROM walk WHERE n > 0 AND event IS NOT NULL",
     doctor: super::doctor::sqlite::DOCTOR,
     isolation_column: 0,
     now: "strftime('%Y-%m-%dT%H:%M:%f000+00:00', 'now')",
@@ -99,6 +102,7 @@ pub(super) const DIALECT: Dialect = Dialect {
     earlier: "strftime('%Y-%m-%dT%H:%M:%f000+00:00', :now, :span)",
     fragments: &[
         ("ids", "IN (SELECT value FROM json_each(:ids))"),
+        ("durably", ""),
         ("lock", ""),
         ("skip_locked", ""),
         ("and_lock_row", ""),
@@ -107,6 +111,7 @@ pub(super) const DIALECT: Dialect = Dialect {
         ("and_wait_briefly", ""),
         ("by_id", ""),
         ("with_ids", "@ WHERE id {ids}"),
+        ("with_ids_of_query", "@ WHERE id IN (:query)"),
         ("with_keys", "@ WHERE ordering_key IN (:keys)"),
         ("delete", "DELETE"),
         ("and_same_length", ""),
@@ -143,6 +148,7 @@ pub(super) const DIALECT: Dialect = Dialect {
         ("and_head_is_due", " AND turn_at <= :now"),
         // Otherwise, the planner scans a table that was analysed with only one event type.
         ("is_of_route", "unlikely(event_type = r.event_type)"),
+        ("may_wait", "@ IN ({waiting_names})"),
         // Selects the index of live rows. Without an order, a table that was analysed during a backlog is scanned.
         ("live_order", " ORDER BY event_type, event_version"),
         ("live_key_index", ""),
@@ -169,6 +175,12 @@ pub(super) const DIALECT: Dialect = Dialect {
             "(SELECT json_extract(value, '$.id') AS id, json_extract(value, '$.handler') AS handler, \
                 json_extract(value, '$.class') AS class, json_extract(value, '$.error') AS error, \
                 json_extract(value, '$.fingerprint') AS fingerprint FROM json_each(:failed)) AS f",
+        ),
+        (
+            "replayed_rows",
+            "(SELECT json_extract(value, '$.n') AS n, json_extract(value, '$.id') AS id, json_extract(value, '$.replay') AS replay, \
+                json_extract(value, '$.progress') AS progress, json_extract(value, '$.reason') AS reason FROM json_each(:rows)) AS r \
+            CROSS JOIN {outbox} AS o ON o.id = r.id",
         ),
         (
             "row_list",

@@ -4,7 +4,8 @@
 
 /// Selects the first unfinished row of each listed ordering key, unless a dead letter blocks the key.
 pub(super) const HEADS: &str = "SELECT picked.k, h.id, h.event_type, h.event_version,
-            h.lease_token IS NULL AND h.available_at > :now AS backoff, h.available_at, h.created_at
+            h.lease_token IS NULL AND h.available_at > :now AS backoff, h.available_at, h.created_at,
+            h.lease_token IS NULL AND h.turn_at <= :now AS is_ready, h.turn_at
           FROM (SELECT r.n AS n, r.k AS k,
                        (SELECT o.id FROM {outbox} AS o {live_key_index}
                          WHERE o.finished_at IS NULL AND o.ordering_key = r.k{and_same_length r.k} AND o.replay = 0

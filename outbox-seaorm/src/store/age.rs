@@ -15,7 +15,7 @@ pub(super) async fn age_of(store: &SeaOrmStore, id: RowId) -> Result<Option<Dura
     let clock = Param::Each(":now", vec![store.dialect.at(None)]);
     let params = Params::default().with("id", Table::of(id).id(id).0).with("clock", clock);
     let Some(row) = store.db.query_one_raw(store.statement(TIMES, &params)).await? else { return Ok(None) };
-    let now = store.pinned.unwrap_or(row.try_get("", "at")?);
+    let now = store.pinned().unwrap_or(row.try_get("", "at")?);
     let column =
         if id.is_delivery() && row.try_get("", "is_repeated")? { "failing_since" } else { "created_at" };
     let since: Option<DateTime<Utc>> = row.try_get("", column)?;

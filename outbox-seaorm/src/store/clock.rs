@@ -2,11 +2,12 @@
 
 use super::SeaOrmStore;
 use chrono::{DateTime, Utc};
+use outbox_core::spi::test_time;
 use sea_orm::{ConnectionTrait, DbErr};
 
-/// Returns `now`, or the time of the database.
+/// Returns `now`, or the time of a test's clock or of the database.
 pub(crate) async fn clock(store: &SeaOrmStore, now: Option<DateTime<Utc>>) -> Result<DateTime<Utc>, DbErr> {
-    if let Some(now) = now {
+    if let Some(now) = now.or_else(test_time) {
         return Ok(now);
     }
     let statement = store.statement("SELECT :now AS at", &store.dialect.at(None));

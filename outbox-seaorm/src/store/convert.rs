@@ -9,7 +9,7 @@ use outbox_core::{
     Envelope, EventName, MessageId, OutboxRow, RowId, StoreError, StoreErrorKind,
     observe::ClaimedRow,
     operate::{Lease, OperatorAction, Progress, UnreadableRow},
-    spi::{Claimed, LeaseToken},
+    spi::{Claimed, LeaseToken, ReceiverIds},
 };
 use sea_orm::{DbErr, QueryResult, TryGetable};
 use std::time::Duration;
@@ -113,6 +113,11 @@ pub(crate) fn claimed_row(row: &QueryResult) -> Result<ClaimedRow, StoreError> {
 pub(crate) fn progress(row: &QueryResult, id: RowId) -> Result<Progress, StoreError> {
     let reader = RowReader { row, id };
     reader.progress(reader.get("handler_progress")?)
+}
+
+/// Reads the receivers from the column `headers` of a row. A row whose headers can't be read has none, and reaches no handler.
+pub(crate) fn receivers(row: &QueryResult) -> Option<ReceiverIds> {
+    ReceiverIds::of_json(&row.try_get::<Option<String>>("", "headers").ok()??)
 }
 
 /// Adds a parsed row to `claimed`, or lists it as unreadable if `read` is an error.

@@ -6,6 +6,7 @@ use super::{
     control::compare_and_set,
     convert::store_error,
     records::{self, MAX_IDS},
+    unhandled,
 };
 use crate::{
     connection::GuardedTransaction,
@@ -17,16 +18,20 @@ use crate::{
 };
 use async_trait::async_trait;
 use outbox_core::{
-    Envelope, EventName, StoreError, StoreErrorKind,
+    Envelope, EventName, MessageId, StoreError, StoreErrorKind,
     consume::{InboundStore, KnownEvents, PositionChange, Positions},
     spi::delivery::Table,
 };
 use sea_orm::{ConnectionTrait, DbErr, QueryResult};
-use std::{borrow::Cow, sync::atomic::Ordering::Relaxed};
+use std::{borrow::Cow, collections::BTreeMap, sync::atomic::Ordering::Relaxed};
 
 const POSITIONS: &str = "SELECT name, {text value} AS value FROM {control} WHERE kind = {kind position}";
 
-const KNOWN: &str = "SELECT message_id, {text headers} AS headers FROM {outbox} WHERE message_id IN (:ids)";
+const DELETED: &str = "SELECT name FROM {control} WHERE kind = {kind deleted}";
+
+const KNOWN: &str = "SELECT id, message_id, event_type, ordering_key, {text headers} AS headers,
+        status = 'dispatched' AND resolved_at IS NOT NULL AND handler_progress IS NULL AS awaits_copy
+      FROM {outbox} WHERE message_id IN (:ids)";
 
 /// Bytes of a statement that are reserved for a row's headers and other columns, besides its payload.
 const ROW_OVERHEAD_BYTES: usize = 128 * 1024;
@@ -58,6 +63,17 @@ impl InboundStore for SeaOrmStore {
         let rows = self.db.query_all_raw(self.statement(POSITIONS, &Params::default())).await;
         let positions = rows.and_then(|rows| read(&rows, subscription));
         positions.map_err(|error| store_error("read the positions of a consumer", error))
+    }
+
+    async fn position_names(&self) -> Result<Vec<String>, StoreError> {
+        let rows = self.db.query_all_raw(self.statement(POSITIONS, &Params::default())).await;
+        let names = rows.and_then(|rows| rows.iter().map(|row| row.try_get("", "name")).collect());
+        names.map_err(|error| store_error("read the positions of consumers", error))
+    }
+
+    async fn has_purged(&self) -> Result<bool, StoreError> {
+        let row = self.db.query_one_raw(self.statement(DELETED, &Params::default())).await;
+        row.map(|row| row.is_some()).map_err(|error| store_error("read whether rows were deleted", error))
     }
 
     async fn max_payload_bytes(&self) -> Result<usize, StoreError> {
@@ -107,26 +123,47 @@ impl SeaOrmStore {
         if self.keeps_records.load(Relaxed) {
             events = records::add(self, &tx, &events).await.map_err(SaveError::of_outbox)?.into();
         }
-        let new = self.known(&tx, &events).await.map_err(SaveError::of_outbox)?.without_copies(&events);
+        let (known, replaceable) = self.known(&tx, &events).await.map_err(SaveError::of_outbox)?;
+        let new = known.without_copies(&events);
         if !new.is_empty() {
+            let replaced =
+                new.iter().filter_map(|event| replaceable.get(&event.message_id)).copied().collect();
+            unhandled::delete(self, &tx, replaced).await.map_err(SaveError::of_outbox)?;
             insert(&tx, tables, &new, KeyLocks::All).await?;
+            unhandled::finish(self, &tx, &new).await.map_err(SaveError::of_outbox)?;
         }
         tx.commit().await?;
-        Ok(Some(new.len() as u64))
+        Ok(Some(new.iter().filter(|event| !event.is_unhandled()).count() as u64))
     }
 
-    /// Reads the stored rows that these received events could duplicate.
-    async fn known(&self, tx: &GuardedTransaction, events: &[Envelope]) -> Result<KnownEvents, DbErr> {
+    /// Reads the stored rows that these received events could duplicate. Also returns the ids of those that a copy replaces.
+    async fn known(
+        &self,
+        tx: &GuardedTransaction,
+        events: &[Envelope],
+    ) -> Result<(KnownEvents, BTreeMap<MessageId, i64>), DbErr> {
+        let mut replaceable = BTreeMap::new();
         let mut known = KnownEvents::default();
         for ids in KnownEvents::ids_of(events).chunks(MAX_IDS) {
             let ids = one_of(ids.iter().map(|id| id.as_uuid()));
             for row in tx.query_all_raw(self.statement(KNOWN, &Params::default().with("ids", ids))).await? {
                 let id: uuid::Uuid = row.try_get("", "message_id")?;
                 let headers: String = row.try_get("", "headers")?;
-                known.add(id.into(), &serde_json::from_str(&headers).unwrap_or_default());
+                let name: String = row.try_get("", "event_type")?;
+                let key: Option<String> = row.try_get("", "ordering_key")?;
+                known.add(
+                    id.into(),
+                    &name,
+                    key.as_deref(),
+                    &serde_json::from_str(&headers).unwrap_or_default(),
+                );
+                if row.try_get("", "awaits_copy")? {
+                    known.allow_copy(id.into());
+                    replaceable.insert(id.into(), row.try_get("", "id")?);
+                }
             }
         }
-        Ok(known)
+        Ok((known, replaceable))
     }
 
     /// Advances a subscription's partition offsets by compare-and-set. Returns `false` if a stored offset wasn't the

@@ -14,6 +14,7 @@ pub(crate) mod operators;
 mod outbox_store;
 pub(crate) mod pacing;
 mod records;
+pub(crate) mod unhandled;
 pub(crate) mod upkeep;
 
 use crate::{
@@ -32,7 +33,7 @@ use chrono::{DateTime, Utc};
 use conflict::retried;
 use outbox_core::{
     EventName, OutboxRow, StoreError,
-    spi::{ClaimRequest, delivery::Table},
+    spi::{ClaimRequest, delivery::Table, test_time},
 };
 use parking_lot::Mutex;
 use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, DbErr, QueryResult, Statement, Value};
@@ -71,6 +72,8 @@ pub struct SeaOrmStore {
     /// whether the outbox had an archive then.
     deletions_recorded: Arc<Mutex<Option<(tokio::time::Instant, bool)>>>,
     pub(crate) archive: Option<outbox_core::Archive>,
+    /// The tables of the service's consumers, unless they have the default names.
+    pub(crate) received_tables: Option<TableNames>,
     /// The backfills of this process, if it has any.
     pub(crate) backfills: Option<Arc<control::backfills::BackfillFeed>>,
 }
@@ -121,6 +124,7 @@ impl SeaOrmStore {
                     claims: Arc::default(),
                     deletions_recorded: Arc::default(),
                     archive: None,
+                    received_tables: None,
                     backfills: None,
                 }
             }
@@ -213,17 +217,22 @@ impl SeaOrmStore {
         self.view(self.names.table, pinned)
     }
 
+    /// The time that replaces the database's clock in a test.
+    fn pinned(&self) -> Option<DateTime<Utc>> {
+        self.pinned.or_else(test_time)
+    }
+
     /// Returns parameters that bind `:now` to this store's clock.
     fn now(&self) -> Params {
-        self.dialect.at(self.pinned)
+        self.dialect.at(self.pinned())
     }
 
     fn later(&self, span: Duration) -> Param {
-        self.dialect.later(self.pinned, span)
+        self.dialect.later(self.pinned(), span)
     }
 
     fn earlier(&self, span: Duration) -> Param {
-        self.dialect.earlier(self.pinned, span)
+        self.dialect.earlier(self.pinned(), span)
     }
 
     fn claims(&self) -> &ClaimState {
@@ -236,6 +245,14 @@ impl SeaOrmStore {
 
     pub(crate) fn statement(&self, sql: &str, params: &Params) -> Statement {
         statement(self.dialect.backend, &self.names, sql, params)
+    }
+
+    /// Returns the parameters with which the doctor's statements find a table in the database's catalogue.
+    pub(crate) fn catalogue_params(&self, table: &str) -> Params {
+        Params::default()
+            .with("table", self.names.qualified(table))
+            .with("bare", self.names.names().raw(table))
+            .with("schema", self.names.names().schema_name())
     }
 
     async fn execute(&self, db: &impl ConnectionTrait, sql: &str, params: &Params) -> Result<u64, DbErr> {
@@ -262,7 +279,7 @@ impl SeaOrmStore {
 
     /// Runs a scan that locks the rows it returns, and skips those that are locked. On MySQL, it reads a snapshot, and skips
     /// the rows that have changed since; see the fragment `and_lock_row`.
-    async fn scan_and_lock(
+    pub(crate) async fn scan_and_lock(
         &self,
         tx: &GuardedTransaction,
         sql: &str,
@@ -274,6 +291,11 @@ impl SeaOrmStore {
     /// Begins a transaction with a lock timeout of one second.
     pub(crate) async fn begin_with_lock_timeout(&self) -> Result<GuardedTransaction, DbErr> {
         self.db.begin(TransactionTimeouts::WITH_LOCK_TIMEOUT, self.dialect.index_plans).await
+    }
+
+    /// Begins a transaction whose lock timeout also ends the wait for a table, such as one that is being altered.
+    pub(crate) async fn begin_with_table_lock_timeout(&self) -> Result<GuardedTransaction, DbErr> {
+        self.db.begin(TransactionTimeouts::WITH_TABLE_LOCK_TIMEOUT, self.dialect.index_plans).await
     }
 
     /// Begins a transaction for a single statement if it needs one: for READ COMMITTED, for index scans if `is_large`,

@@ -2,7 +2,8 @@
 
 use super::{
     SeaOrmStore, age,
-    claiming::{claim_ordered, claim_unordered, due_check, recover, renew, retry},
+    claiming::{claim_ordered, claim_unordered, due_check, handled_ahead, recover, renew, retry},
+    clock::clock,
     conflict::retried,
     control::{self, connections, deletions, permits, registry, schedules},
     convert::store_error,
@@ -21,12 +22,15 @@ use outbox_core::{
     operate::{Effect, Purge, PurgeReport},
     spi::{
         Announcement, Canceller, ClaimRequest, Claimed, Control, EffectChange, Mark, MarkReport, Origin,
-        OutboxName, PermitRequest, Permits, Recovery, RegistryUpdate, Renewal, RenewalReport, RetryFailing,
-        RetryReport, ScheduleAdvance, ScheduleCursors, catch_up::Step, delivery::Table,
+        OutboxName, PermitRequest, Permits, PurgeCursor, Recovery, RegistryUpdate, Renewal, RenewalReport,
+        RetryFailing, RetryReport, ScheduleAdvance, ScheduleCursors, catch_up::Step, delivery::Table,
     },
 };
 use sea_orm::DbBackend;
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 #[async_trait]
 impl OutboxStore for SeaOrmStore {
@@ -125,7 +129,11 @@ impl OutboxStore for SeaOrmStore {
     }
 
     async fn purge(&self, purge: &Purge) -> Result<PurgeReport, StoreError> {
-        purge::all(&self.at(purge.now), purge).await
+        self.purge_from(purge, &mut PurgeCursor::default()).await
+    }
+
+    async fn purge_from(&self, purge: &Purge, cursor: &mut PurgeCursor) -> Result<PurgeReport, StoreError> {
+        purge::all(&self.at(purge.now), purge, cursor).await
     }
 
     fn has_archive(&self) -> bool {
@@ -166,12 +174,25 @@ impl OutboxStore for SeaOrmStore {
         open.map_err(|error| store_error("look for earlier deliveries", error))
     }
 
+    async fn next_handled(
+        &self,
+        handler: &str,
+        rows: &[(String, RowId)],
+    ) -> Result<BTreeMap<RowId, RowId>, StoreError> {
+        let found = handled_ahead::next_handled(self, handler, rows).await;
+        found.map_err(|error| store_error("look for later events that a handler has had", error))
+    }
+
     async fn take_permits(&self, request: &PermitRequest<'_>) -> Result<Permits, StoreError> {
         let store = self.at(request.now);
         retried(|| async {
             permits::take(&store, request).await.map_err(|error| store_error("take permits", error))
         })
         .await
+    }
+
+    async fn clock(&self) -> Result<DateTime<Utc>, StoreError> {
+        clock(self, None).await.map_err(|error| store_error("read the clock", error))
     }
 
     async fn change_effect(&self, change: &EffectChange<'_>) -> Result<Option<Effect>, StoreError> {

@@ -9,6 +9,7 @@ use crate::{
         template::{Param, Params},
     },
 };
+use chrono::{DateTime, Utc};
 use outbox_core::{Envelope, MessageId, consume::Records, operate::Purge};
 use sea_orm::{ConnectionTrait, DbErr, QueryResult};
 use uuid::Uuid;
@@ -17,12 +18,13 @@ const CONSUMER: &str = "outbox.received";
 
 const STORED: &str = "SELECT message_id FROM {inbox} WHERE consumer = :consumer AND message_id IN (:ids)";
 const ADD: &str = "INSERT INTO {inbox} (consumer, message_id) VALUES :rows";
-const OLD: &str = "SELECT message_id FROM {inbox} WHERE consumed_at < :before AND consumer = :consumer
+const OLD: &str = "SELECT message_id, consumed_at FROM {inbox}
+    WHERE consumed_at >= :from AND consumed_at < :before AND consumer = :consumer
     ORDER BY consumed_at LIMIT :limit";
 const DELETE: &str = "DELETE FROM {inbox} WHERE consumer = :consumer AND message_id IN (:ids)";
 
 /// Maximum number of ids in one statement. MariaDB turns a list of 1,000 into a join.
-pub(super) const MAX_IDS: usize = 500;
+pub(super) const MAX_IDS: usize = 750;
 
 /// Records received events in the inbox, and returns the events that are new. Fails with a unique violation if a
 /// concurrent transaction has recorded one of them.
@@ -43,13 +45,22 @@ pub(super) async fn add(
     Ok(new)
 }
 
-pub(super) async fn purge(store: &SeaOrmStore, purge: &Purge) -> Result<u64, DbErr> {
-    let params = Params::default().with("before", store.earlier(purge.older_than)).with("consumer", CONSUMER);
-    let old = ids_in(&store.search(OLD, &params.with("limit", i64::from(purge.limit))).await?)?;
-    for ids in old.chunks(MAX_IDS) {
+/// Deletes old records from the time `from` on, and returns their times.
+pub(super) async fn purge(
+    store: &SeaOrmStore,
+    purge: &Purge,
+    from: DateTime<Utc>,
+) -> Result<Vec<DateTime<Utc>>, DbErr> {
+    let params = Params::default()
+        .with("from", store.dialect.time(from))
+        .with("before", store.earlier(purge.older_than))
+        .with("consumer", CONSUMER)
+        .with("limit", i64::from(purge.limit));
+    let old = store.search(OLD, &params).await?;
+    for ids in ids_in(&old)?.chunks(MAX_IDS) {
         store.write(DELETE, &with_ids(ids), true).await?;
     }
-    Ok(old.len() as u64)
+    old.iter().map(|row| row.try_get("", "consumed_at")).collect()
 }
 
 fn with_ids(ids: &[MessageId]) -> Params {

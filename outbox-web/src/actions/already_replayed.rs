@@ -61,7 +61,7 @@ async fn newest(
     filter: &ListFilter,
     now: Option<DateTime<Utc>>,
 ) -> Result<Vec<ListedRow>, Failure> {
-    let max_read = Some(crate::pages::events::MAX_SCAN_ROWS);
+    let max_read = Some(crate::search::MAX_SCAN_ROWS);
     let request = ListRequest {
         newest_first: true,
         limit: ListRequest::MAX_LIMIT,

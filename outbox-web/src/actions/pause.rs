@@ -7,7 +7,7 @@ use crate::{
     failure::Failure,
     layout::{Page, Tab},
     params::Params,
-    parts::{hidden, paused_by, reason_field},
+    parts::{hidden, paused_by, reason_field, submission},
     shared::Snapshot,
     text::counted,
 };
@@ -139,12 +139,13 @@ fn confirmation_page(
             p.lead { "Nothing has been changed yet. The events with this header will wait until you resume it. Saving events goes on." }
         } @else {
             p.lead {
-                "Nothing has been changed yet. " (counted(waiting(&pause, snapshot), snapshot.is_complete(), "unfinished event"))
+                "Nothing has been changed yet. " (waiting(&pause, snapshot))
                 " and all later ones will wait until you resume it. Saving events goes on."
             }
         }
         @if let Some(warning) = unknown(&pause, snapshot) { p.problem { (warning) } }
         form.act.narrow method="post" action="pause" {
+            (submission())
             (hidden([(name, &*value), ("seen", &version_token(entry))]))
             (reason_field(reason, true, missing))
             div.buttons {
@@ -163,18 +164,19 @@ fn confirmation_page(
     Ok((status, Page::fixed(&title, Tab::Relays).show(cx, &main)).into_response())
 }
 
-/// Counts the unfinished events that a pause affects.
-fn waiting(pause: &Pause, snapshot: &Snapshot) -> u64 {
+/// Formats the number of unfinished events that a pause affects.
+fn waiting(pause: &Pause, snapshot: &Snapshot) -> String {
     let signals = &snapshot.signals;
-    let is_concerned = |event: &&EventSignals| match pause {
-        Pause::Event(name) => *name == event.event_type,
+    let events: Vec<_> = match pause {
+        Pause::Event(name) => signals.events.iter().filter(|event| event.event_type == *name).collect(),
         Pause::Handler(id) => {
-            let sets = signals.relays.iter().filter_map(|relay| relay.handlers.get(&event.event_name()));
-            sets.flatten().any(|own| own == id)
+            let own = signals.handlers.iter().filter(|handler| handler.id == *id || handler.name() == id);
+            own.flat_map(|handler| handler.shared.iter().chain(&handler.deliveries)).collect()
         }
-        _ => true,
+        _ => signals.events.iter().collect(),
     };
-    signals.events.iter().filter(is_concerned).map(EventSignals::unfinished).sum()
+    let is_complete = events.iter().all(|event| event.is_complete);
+    counted(events.into_iter().map(EventSignals::unfinished).sum(), is_complete, "unfinished event")
 }
 
 /// Returns a warning if the paused event or handler is unknown, which suggests a typo.

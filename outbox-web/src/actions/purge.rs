@@ -1,19 +1,24 @@
 //! Counts and deletes finished events and failed attempts.
+//!
+//! The page has one form, so a submission has the age that the operator sees. It deletes only if that is the counted one.
 
-use super::Fields;
+use super::{
+    Fields,
+    result::{ActionResult, ResultNote},
+};
 use crate::{
     access::Permission,
     context::{Context, Cx},
     failure::Failure,
     layout::{Page, Tab},
-    params::Params,
-    parts::hidden,
+    params::{Params, link},
+    parts::{hidden, submission},
     text::{number, plural, span},
 };
 use axum::{
     Extension, Form,
     http::StatusCode,
-    response::{IntoResponse, Response},
+    response::{IntoResponse, Redirect, Response},
 };
 use maud::{Markup, html};
 use outbox_core::{
@@ -33,93 +38,111 @@ const TARGETS: [(&str, PurgeTarget, &str); 3] = [
     ("history", PurgeTarget::History, "failed attempt"),
 ];
 
-fn purge(fields: &Params, target: PurgeTarget) -> Result<Purge, Failure> {
-    fields.only(&["older-than", "target", "count", "typed"])?;
-    let age = fields.get("older-than").unwrap_or("7d");
-    let invalid = || Failure::bad_request(format!("{age:?} is not a valid age. It {SPAN_HINT}."));
-    Ok(Purge { target, older_than: parse_span(age).ok_or_else(invalid)?, limit: MAX_ROWS, now: None })
+/// Why a submitted form is shown again.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PurgeProblem<'a> {
+    /// The typed number of this target isn't its count.
+    NotConfirmed(&'a str),
+    /// The operator has changed the age since the rows were counted.
+    NotCounted,
 }
 
 pub(crate) async fn check(Extension(cx): Cx) -> Result<Response, Failure> {
     cx.require(Permission::Purge)?;
-    page(&cx, &cx.params, None).await
+    cx.params.only(&["older-than"])?;
+    page(&cx, cx.params.get("older-than").unwrap_or("7d"), None).await
 }
 
 pub(crate) async fn run(Extension(cx): Cx, Form(fields): Fields) -> Result<Response, Failure> {
     cx.require(Permission::Purge)?;
     let fields = Params(fields);
-    let named = fields.get("target").unwrap_or_default();
-    let (_, target, noun) =
-        TARGETS.into_iter().find(|(name, ..)| *name == named).ok_or_else(Failure::not_found)?;
-    let typed = fields.get("typed").map(|text| text.replace(',', ""));
-    if typed.as_deref() != fields.get("count") {
-        return page(&cx, &fields, Some((named, "Type the number to confirm.".to_owned()))).await;
-    }
-    let purge = purge(&fields, target)?;
-    let limit = u32::try_from(fields.number("count")).unwrap_or(MAX_ROWS).min(MAX_ROWS);
-    let deleted = cx.change(|cx| async move {
-        let (deleted, stop) =
-            purge_in_batches(&*cx.shared.store, Purge { limit, ..purge }, BUSY_TIMEOUT).await;
-        let what = format!("{}, older than {}", plural(deleted, noun), span(purge.older_than));
+    let age = fields.get("older-than").unwrap_or_default();
+    let recount = link("purge", [("older-than", age)]);
+    let Some((name, target, noun)) =
+        TARGETS.into_iter().find(|(name, ..)| Some(*name) == fields.get("target"))
+    else {
+        return Ok(Redirect::to(&recount).into_response());
+    };
+    let Some(older_than) = parse_span(age).filter(|_| fields.get("counted") == Some(age)) else {
+        return page(&cx, age, Some(PurgeProblem::NotCounted)).await;
+    };
+    let typed = fields.get(&format!("typed-{name}")).and_then(|text| text.replace(',', "").parse().ok());
+    let Some(limit) = typed.filter(|n: &u32| u64::from(*n) == fields.number(&format!("count-{name}"))) else {
+        return page(&cx, age, Some(PurgeProblem::NotConfirmed(name))).await;
+    };
+    let purge = Purge { target, older_than, limit: limit.min(MAX_ROWS), now: None };
+    let purged = cx.change(|cx| async move {
+        let (deleted, stop) = purge_in_batches(&*cx.shared.store, purge, BUSY_TIMEOUT).await;
+        let what = format!("{}, older than {}", plural(deleted, noun), span(older_than));
         if deleted > 0 {
             cx.report("purge", &what, None);
         }
-        let failure = match stop {
-            None => return Ok(what),
-            Some(PurgeStop::Failed(error)) => error.into(),
-            Some(PurgeStop::Busy) => {
-                let text = "another purge is running, or a catch-up needs the events.";
-                Failure::new(StatusCode::CONFLICT, "Try again later", text)
-            }
-        };
-        Err(Failure { text: format!("Deleted {what}. Then it stopped: {}", failure.text), ..failure })
+        Ok((what, stop))
     });
-    let what = deleted.await?;
-    page(&cx, &fields, Some(("", format!("Deleted {what}.")))).await
+    let (what, stop) = purged.await?;
+    let stopped = stop.map(|stop| match stop {
+        PurgeStop::Failed(error) => error.to_string(),
+        PurgeStop::Busy => {
+            "another purge is running, or a catch-up needs the events. Try again later.".to_owned()
+        }
+    });
+    let result = ActionResult {
+        title: format!("Deleted {what}"),
+        notes: Vec::from_iter(stopped.map(|why| ResultNote::problem(format!("Then it stopped: {why}")))),
+        rows: Vec::new(),
+        links: vec![("Count what is left".to_owned(), recount)],
+    };
+    Ok(result.into_response())
 }
 
-async fn page(cx: &Context, fields: &Params, message: Option<(&str, String)>) -> Result<Response, Failure> {
-    let age = fields.get("older-than").unwrap_or("7d");
+async fn page(cx: &Context, age: &str, problem: Option<PurgeProblem<'_>>) -> Result<Response, Failure> {
+    let older_than = parse_span(age);
     let mut counts = Vec::new();
-    for (name, target, noun) in TARGETS {
-        let purge = purge(fields, target)?;
-        let count = cx.shared.query(|store| async move { store.purgeable(&purge).await });
-        counts.push((name, noun, count.await?));
+    if let Some(older_than) = older_than {
+        for (name, target, noun) in TARGETS {
+            let purge = Purge { target, older_than, limit: MAX_ROWS, now: None };
+            let count = cx.shared.query(|store| async move { store.purgeable(&purge).await });
+            counts.push((name, noun, count.await?));
+        }
     }
-    let of = |own: &str| message.as_ref().filter(|(name, _)| *name == own).map(|(_, text)| &**text);
     let main = html! {
         h1 { "Purge" }
         p.lead { "Relays delete old events by themselves. Here you can do it earlier. It can’t be undone." }
-        @if let Some(text) = of("") { p.done role="status" { (text) } }
-        form.filter action="purge" {
-            div.field { label for="age" { "Finished longer ago than" } input #age name="older-than" value=(age) required; }
-            button { "Count" }
+        form.steps method="post" action="purge" {
+            (submission())
+            (hidden([("counted", age)]))
+            // This button comes first in the form, so the Enter key only counts.
+            div.filter {
+                div.field { label for="age" { "Finished longer ago than" } input #age name="older-than" value=(age) required; }
+                button { "Count" }
+            }
+            @if older_than.is_none() { p.problem role="alert" { "The age " (SPAN_HINT) "." } }
+            @else if problem == Some(PurgeProblem::NotCounted) {
+                p.problem role="alert" { "Nothing was deleted, because you have changed the age. Check the new counts." }
+            }
+            @for (name, noun, n) in counts { (target_card((name, noun, n), problem == Some(PurgeProblem::NotConfirmed(name)))) }
         }
-        @for (name, noun, n) in counts { (target_form(age, (name, noun, n), of(name))) }
     };
-    let status = if message.is_some_and(|(name, _)| !name.is_empty()) {
-        StatusCode::UNPROCESSABLE_ENTITY
-    } else {
-        StatusCode::OK
-    };
+    let is_valid = problem.is_none() && older_than.is_some();
+    let status = if is_valid { StatusCode::OK } else { StatusCode::UNPROCESSABLE_ENTITY };
     Ok((status, Page::fixed("Purge", Tab::Other).show(cx, &main)).into_response())
 }
 
-fn target_form(age: &str, (name, noun, n): (&str, &str, u64), problem: Option<&str>) -> Markup {
-    let count = n.to_string();
+fn target_card((name, noun, n): (&str, &str, u64), is_mistyped: bool) -> Markup {
+    let typed = format!("typed-{name}");
     html! {
         section.card.text {
             h2 { (plural(n, noun)) @if n == u64::from(MAX_ROWS) { " or more" } }
             @if n > 0 {
-                form.filter method="post" action="purge" {
-                    (hidden([("target", name), ("older-than", age), ("count", &count)]))
+                div.filter data-confirm {
+                    input type="hidden" name={ "count-" (name) } value=(n);
                     div.field {
-                        label for={ "typed-" (name) } { "Type " (number(n)) " to confirm" }
-                        input id={ "typed-" (name) } name="typed" inputmode="numeric" autocomplete="off"
-                            aria-invalid=[problem.map(|_| "true")] autofocus[problem.is_some()];
+                        label for=(typed) { "Type " (number(n)) " to confirm" }
+                        input id=(typed) name=(typed) inputmode="numeric" autocomplete="off"
+                            aria-invalid=[is_mistyped.then_some("true")] autofocus[is_mistyped];
                     }
-                    button.bad { "Delete " (plural(n, noun)) }
-                    @if let Some(problem) = problem { p.problem { (problem) } }
+                    button.bad name="target" value=(name) { "Delete " (plural(n, noun)) }
+                    @if is_mistyped { p.problem { "Type the number to confirm." } }
                 }
             }
         }

@@ -1,8 +1,10 @@
 //! Replays selected dead letters, or all that match a filter.
 
 use super::{
-    Fields, replay_many,
-    selected::{self, Confirmation, replay},
+    Fields,
+    repair::RepairKind,
+    replay_many,
+    selected::{self, Confirmation},
 };
 use crate::{
     access::Permission,
@@ -36,14 +38,7 @@ pub(crate) async fn run(Extension(cx): Cx, Form(fields): Fields) -> Result<Respo
     if ids.len() > 1 && reason.is_none() {
         return confirmation_page(&cx, &ids, Some("Say why you replay them.")).await;
     }
-    let mut outcomes = Vec::new();
-    let mut ids = Vec::from_iter(ids);
-    // Replay the oldest first. The ids of deliveries are negative and decrease.
-    ids.sort_by_key(|id| (id.is_delivery(), id.0.unsigned_abs()));
-    for id in ids {
-        outcomes.push((id, replay(&cx, id, reason).await));
-    }
-    selected::outcome(&cx, "replayed", outcomes)
+    RepairKind::Replay.of_selected(&cx, ids, reason).await
 }
 
 async fn confirmation_page(

@@ -10,7 +10,7 @@ use crate::{
     failure::Failure,
     layout::{Page, Tab},
     params::Params,
-    parts::{hidden, paused_by},
+    parts::{hidden, paused_by, submission},
 };
 use axum::{
     Extension, Form,
@@ -66,6 +66,7 @@ fn confirmation_page(
             Some(entry) => {
                 p.lead { (paused_by(entry, now)) " When it is resumed, relays deliver the events that waited." }
                 form.act method="post" action="resume" {
+                    (submission())
                     (hidden([(name, &*value), ("seen", &version_token(Some(entry)))]))
                     div.buttons { button.primary { "Resume " (pause) } a.button href="relays" { "Cancel" } }
                 }

@@ -2,7 +2,10 @@
 
 use super::{
     Fields,
+    counted::Counted,
+    repair::RepairKind,
     selected::{self, Confirmation},
+    steps,
 };
 use crate::{
     access::Permission,
@@ -15,9 +18,9 @@ use axum::{
     Extension, Form,
     response::{IntoResponse, Redirect, Response},
 };
-use chrono::SecondsFormat;
-use outbox_core::RowId;
-use std::sync::Arc;
+use chrono::{DateTime, SecondsFormat, Utc};
+use maud::html;
+use outbox_core::operate::ListFilter;
 
 /// Renders the confirmation page for the events that match a filter.
 pub(crate) async fn check(Extension(cx): Cx) -> Result<Response, Failure> {
@@ -26,44 +29,36 @@ pub(crate) async fn check(Extension(cx): Cx) -> Result<Response, Failure> {
         return Ok(Redirect::to("events").into_response());
     }
     cx.require(Permission::Act)?;
-    let filter = selected::filter(&cx)?;
+    let now = cx.snapshot()?.now();
+    let counted = Counted::read(&cx, &filter(&cx, now)?, now).await?;
+    let note = "A relay tries them as soon as it can.";
+    let confirmation = Confirmation { path: "retry", verb: "Retry", note, reason: None, facts: html! {} };
+    selected::check_matches(&cx, &counted, &counted.fields(now), &confirmation, None)
+}
+
+fn filter(cx: &Context, now: DateTime<Utc>) -> Result<ListFilter, Failure> {
+    let filter = selected::filter(cx, now)?;
     if filter.state != &RETRYING {
         return Err(Failure::bad_request("Only events that wait for a retry can be retried together."));
     }
-    let (events, facts) = selected::matches(&cx, &filter).await?;
-    let note = "A relay tries them as soon as it can.";
-    selected::check(
-        &cx,
-        &events,
-        &Confirmation { path: "retry", verb: "Retry", note, reason: None, facts },
-        None,
-    )
+    Ok(filter.list)
 }
 
 pub(crate) async fn run(Extension(cx): Cx, Form(fields): Fields) -> Result<Response, Failure> {
     cx.require(Permission::Act)?;
-    match Vec::from_iter(Params(fields).ids()?)[..] {
-        [] => Err(Failure::not_found()),
-        [id] => {
-            retry(&cx, id).await?;
-            let at = cx.snapshot()?.now().to_rfc3339_opts(SecondsFormat::Secs, true);
-            Ok(Redirect::to(&link(&format!("events/{id}"), [("retried", &*at)])).into_response())
-        }
-        ref ids => {
-            let mut outcomes = Vec::new();
-            for &id in ids {
-                outcomes.push((id, retry(&cx, id).await.map(|()| id)));
-            }
-            selected::outcome(&cx, "due now", outcomes)
-        }
+    let fields = Params(fields);
+    let ids = fields.ids()?;
+    if fields.get("before").is_some() {
+        let list = filter(&cx, steps::opened_at(&cx, &fields)?)?;
+        let progress = steps::step(&cx, RepairKind::Retry, &list, &fields).await?;
+        return Ok(progress.page(&cx, &fields, &progress.refusals_card()));
     }
-}
-
-async fn retry(cx: &Arc<Context>, id: RowId) -> Result<(), Failure> {
-    let retried = cx.change(|cx| async move {
-        cx.shared.store.retry_now(id).await?;
-        cx.report("retry-now", &id.to_string(), None);
-        Ok(())
-    });
-    retried.await
+    let first = ids.first().copied().ok_or_else(Failure::not_found)?;
+    let is_single = ids.len() == 1;
+    let results = RepairKind::Retry.of_selected(&cx, ids, None).await?;
+    if !is_single {
+        return Ok(results);
+    }
+    let at = cx.snapshot()?.now().to_rfc3339_opts(SecondsFormat::Secs, true);
+    Ok(Redirect::to(&link(&format!("events/{first}"), [("retried", &*at)])).into_response())
 }

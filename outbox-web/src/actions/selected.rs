@@ -1,24 +1,32 @@
 //! Actions on selected events.
 
+use super::{
+    counted::Counted,
+    result::{ActionResult, ResultNote, RowResult},
+};
 use crate::{
     context::Context,
     failure::Failure,
     filter::{Filter, breadcrumb, invalid},
     layout::{Page, Tab},
-    parts::{ago, class, clock, event_name, hidden, reason_field, recipient, state},
+    parts::{ago, class, event_name, hidden, reason_field, recipient, state, submission},
     text::plural,
 };
 use axum::{
     http::StatusCode,
     response::{IntoResponse, Redirect, Response},
 };
+use chrono::{DateTime, Utc};
 use maud::{Markup, html};
 use outbox_core::{
     RowId,
-    operate::{ListRequest, ListedRow, RowDetails},
+    operate::{ListedRow, RowDetails},
     spi::as_listed,
 };
-use std::{collections::BTreeSet, sync::Arc};
+use std::collections::BTreeSet;
+
+/// The number of events that a confirmation page shows if it can't list all.
+const SAMPLE_EVENTS: usize = 20;
 
 /// The contents of the confirmation page for an action on selected events.
 pub(super) struct Confirmation<'a> {
@@ -56,25 +64,40 @@ pub(super) async fn read(cx: &Context, ids: &BTreeSet<RowId>) -> Result<Vec<List
 
 /// Parses the filter of an action on all matches. Rejects empty values, for example in the link of an alert, because
 /// they would select everything.
-pub(super) fn filter(cx: &Context) -> Result<Filter, Failure> {
-    let snapshot = cx.snapshot()?;
-    let mut filter = Filter::parse(&cx.params, &[], &snapshot.signals, snapshot.now())?;
+pub(super) fn filter(cx: &Context, now: DateTime<Utc>) -> Result<Filter, Failure> {
+    let mut filter = Filter::parse(&cx.params, &[], &cx.snapshot()?.signals, now)?;
     filter.list.narrow_backlog();
     let empty = cx.params.0.iter().find(|(_, value)| value.trim().is_empty());
     empty.map_or(Ok(filter), |(name, value)| Err(invalid(name, value)))
 }
 
-/// Loads the oldest events that match a filter, with a notice if there may be more. The confirmation page holds their
-/// ids, so the action leaves out events that arrive later.
-pub(super) async fn matches(cx: &Context, filter: &Filter) -> Result<(Vec<ListedRow>, Markup), Failure> {
-    let request = ListRequest { limit: ListRequest::MAX_LIMIT, ..ListRequest::new(&filter.list) };
-    let page = cx.shared.list(&request).await?;
-    if page.rows.is_empty() {
+/// Renders the confirmation page for the events that match a filter. If it can list them all, it holds their ids. Otherwise
+/// its form begins the action's [steps](super::steps) with `fields`. Both leave out events that arrive later.
+pub(super) fn check_matches(
+    cx: &Context,
+    counted: &Counted,
+    fields: &[(&str, String)],
+    confirmation: &Confirmation<'_>,
+    problem: Option<&str>,
+) -> Result<Response, Failure> {
+    if counted.total == 0 {
         return Err(Failure::new(StatusCode::NOT_FOUND, "No event matches", "There is nothing to do."));
     }
-    let more =
-        html! { @if page.next.is_some() { p.problem { "More events may match. Repeat this for them." } } };
-    Ok((page.rows, more))
+    if counted.is_listed() {
+        return check(cx, &counted.rows, confirmation, problem);
+    }
+    let what = format!("{} events", counted.number());
+    let form = ConfirmationForm { what, fields, is_complete: false };
+    page(cx, &counted.rows[..SAMPLE_EVENTS], &form, confirmation, problem)
+}
+
+/// What the form of a confirmation page acts on.
+struct ConfirmationForm<'a> {
+    /// The object of the verb, such as "3 events".
+    what: String,
+    fields: &'a [(&'a str, String)],
+    /// Whether the page lists all events. If it doesn't, the form is posted to the page's URL, which has the filter.
+    is_complete: bool,
 }
 
 /// Renders the confirmation page for an action on `events`. `problem` is a validation error for the reason field.
@@ -84,14 +107,24 @@ pub(super) fn check(
     confirmation: &Confirmation<'_>,
     problem: Option<&str>,
 ) -> Result<Response, Failure> {
-    let now = cx.snapshot()?.now();
-    let n = events.len() as u64;
     let what = match events {
         [only] => format!("event {}", only.id),
-        _ => plural(n, "event"),
+        _ => plural(events.len() as u64, "event"),
     };
+    let ids: Vec<_> = events.iter().map(|event| ("id", event.id.to_string())).collect();
+    page(cx, events, &ConfirmationForm { what, fields: &ids, is_complete: true }, confirmation, problem)
+}
+
+fn page(
+    cx: &Context,
+    events: &[ListedRow],
+    form: &ConfirmationForm<'_>,
+    confirmation: &Confirmation<'_>,
+    problem: Option<&str>,
+) -> Result<Response, Failure> {
+    let now = cx.snapshot()?.now();
+    let what = &form.what;
     let title = format!("{} {what}?", confirmation.verb);
-    let ids: Vec<_> = events.iter().map(|event| event.id.to_string()).collect();
     let is_final = confirmation.path == "skip";
     let main = html! {
         p.path { @if let [first, ..] = events { (breadcrumb(first, now, "")) } }
@@ -99,12 +132,14 @@ pub(super) fn check(
         p.lead { "Nothing has been changed yet. " (confirmation.note) }
         div.narrow {
             (confirmation.facts)
+            @if !form.is_complete { p { "These are the oldest " (events.len()) " of " (what) "." } }
             section.card { table.cards {
                 thead { tr { th { "Event" } th { "State" } th { "Error" } } }
                 tbody { @for event in events { (row(event, now)) } }
             } }
-            form.act method="post" action=(confirmation.path) {
-                (hidden(ids.iter().map(|id| ("id", &**id))))
+            form.act method="post" action=[form.is_complete.then_some(confirmation.path)] {
+                (submission())
+                (hidden(form.fields.iter().map(|(name, value)| (*name, &**value))))
                 @if let Some(is_required) = confirmation.reason { (reason_field("", is_required, problem)) }
                 div.buttons {
                     button.primary[!is_final].bad[is_final] { (confirmation.verb) " " (what) }
@@ -118,7 +153,7 @@ pub(super) fn check(
     Ok((status, page).into_response())
 }
 
-fn row(row: &ListedRow, now: chrono::DateTime<chrono::Utc>) -> Markup {
+fn row(row: &ListedRow, now: DateTime<Utc>) -> Markup {
     html! {
         tr {
             td { a.id href={ "events/" (row.id) } { (row.id) } span.second { (event_name(&row.event_type, row.event_version)) } (recipient(row)) }
@@ -154,7 +189,7 @@ pub(super) fn handlers(cx: &Context, events: &[ListedRow]) -> Result<Markup, Fai
         }
         @if !uncertain.is_empty() {
             dt { "Uncertain" }
-            dd { code { (uncertain) } span.second { "The replay repeats a call whose effect may have happened." } }
+            dd { code { (uncertain) } span.second { "The replay repeats a call whose effect may have happened, unless it has a stored result or its provider can be asked." } }
         }
         @if done.difference(&run).next().is_some() {
             dt { "Won’t run" }
@@ -164,7 +199,7 @@ pub(super) fn handlers(cx: &Context, events: &[ListedRow]) -> Result<Markup, Fai
 }
 
 /// Lists the handlers for which any of the events is uncertain.
-pub(super) fn uncertain_handlers(events: &[ListedRow]) -> String {
+fn uncertain_handlers(events: &[ListedRow]) -> String {
     let ids: BTreeSet<_> =
         events.iter().flat_map(|row| &row.uncertain_handlers).map(String::as_str).collect();
     Vec::from_iter(ids).join(", ")
@@ -217,42 +252,21 @@ pub(super) fn outcome(cx: &Context, done: &str, mut outcomes: Vec<Outcome>) -> R
     let title = format!("{} {done}", plural(n, "event"));
     let refused = outcomes.len() as u64 - n;
     outcomes.sort_by_key(|(_, result)| result.is_ok());
-    let at = cx.snapshot()?.now();
-    let main = html! {
-        h1 { (title) }
-        p.lead { @if refused > 0 { (plural(refused, "event")) " refused. " } "Finished at " (clock(at, at)) "." }
-        section.card { table.cards {
-            thead { tr { th { "Event" } th { "Result" } } }
-            tbody { @for (id, result) in &outcomes {
-                tr {
-                    td { a.id href={ "events/" (id) } { (id) } }
-                    td {
-                        @match result {
-                            Ok(new) if new != id => { (done) " as " a.id href={ "events/" (new) } { (new) } }
-                            Ok(_) => (done),
-                            Err(failure) => {
-                                (failure.text) @if let Some(new) = failure.event { " " a.id href={ "events/" (new) } { (new) } }
-                            }
-                        }
-                    }
-                }
-            } }
-        } }
-        p { a href="events" { "Dead letters" } }
+    let at = cx.snapshot()?.now().format("%Y-%m-%d %H:%M:%S UTC");
+    let refused = if refused > 0 { format!("{} refused. ", plural(refused, "event")) } else { String::new() };
+    let row = |(id, result): Outcome| {
+        let (text, other) = match result {
+            Ok(new) if new != id => (format!("{done} as"), Some(new)),
+            Ok(_) => (done.to_owned(), None),
+            Err(failure) => (failure.text, failure.event),
+        };
+        RowResult { id: id.0, text, other: other.map(|other| other.0) }
     };
-    Ok(Page::fixed(&title, Tab::Events).show(cx, &main).into_response())
-}
-
-/// Replays one dead letter, records that in the audit trail, and returns the new row's id.
-pub(super) async fn replay(cx: &Arc<Context>, id: RowId, reason: Option<&str>) -> Result<RowId, Failure> {
-    let reason = reason.map(str::to_owned);
-    let replayed = cx.change(|cx| async move {
-        let new = cx.shared.store.replay(id, cx.operator.name(), reason.as_deref()).await?;
-        cx.report("replay", &id.to_string(), reason.as_deref());
-        Ok(new)
-    });
-    match replayed.await {
-        Ok(new) => Ok(new),
-        Err(failure) => Err(explain(cx, id, failure).await),
-    }
+    let result = ActionResult {
+        title,
+        notes: vec![ResultNote::plain(format!("{refused}Finished at {at}."))],
+        rows: outcomes.into_iter().map(row).collect(),
+        links: vec![("Dead letters".to_owned(), "events".to_owned())],
+    };
+    Ok(result.into_response())
 }

@@ -1,97 +1,107 @@
-//! Resolves selected events without delivering them.
+//! Resolves selected events, or all that match a filter, without delivering them.
 
 use super::{
     Fields,
+    counted::Counted,
+    repair::RepairKind,
     selected::{self, Confirmation},
+    steps,
 };
 use crate::{
     access::Permission,
     context::{Context, Cx},
     failure::Failure,
     params::Params,
-    text::plural,
 };
 use axum::{Extension, Form, response::Response};
+use chrono::{DateTime, Utc};
 use maud::{Markup, html};
-use outbox_core::{RowId, operate::ListedRow};
-use std::sync::Arc;
+use outbox_core::operate::ListFilter;
+
+const NO_REASON: &str = "Say why it is not delivered.";
 
 pub(crate) async fn check(Extension(cx): Cx) -> Result<Response, Failure> {
     cx.require(Permission::Act)?;
     if cx.params.0.iter().any(|(name, _)| name != "id" && name != "reason") && cx.params.get("id").is_none() {
-        return confirm_matches(&cx).await;
+        return confirm_matches(&cx, None).await;
     }
-    confirmation_page(&cx, &selected::read(&cx, &cx.params.ids()?).await?, html! {}, None)
+    let events = selected::read(&cx, &cx.params.ids()?).await?;
+    selected::check(&cx, &events, &confirmation(events.len(), html! {}), None)
 }
 
-/// Renders the confirmation page for the oldest events that match the filter.
-async fn confirm_matches(cx: &Context) -> Result<Response, Failure> {
-    let filter = selected::filter(cx)?;
+/// Parses the request's filter. If it names a handler, it selects either that handler's deliveries or its shared events. Skipping a
+/// shared event ends it for all its handlers, so that needs a confirmation of its own.
+fn filter(cx: &Context, now: DateTime<Utc>, takes_shared: bool) -> Result<ListFilter, Failure> {
+    let filter = selected::filter(cx, now)?;
     if !filter.is_skippable() {
         return Err(Failure::bad_request(
             "Only dead letters and unfinished events that match a filter can be skipped.",
         ));
     }
-    let (mut events, more) = selected::matches(cx, &filter).await?;
-    let is_shared = |event: &ListedRow| filter.list.handler.is_some() && !event.id.is_delivery();
-    let shared = events.iter().filter(|event| is_shared(event)).count();
-    // Skipping a shared row ends it for all its handlers, so that needs a confirmation of its own.
-    let leaves_out = shared < events.len();
-    events.retain(|event| !(leaves_out && is_shared(event)));
-    let facts = html! {
-        (more)
-        @if shared > 0 {
+    let mut list = filter.list;
+    if takes_shared {
+        list.without_deliveries = true;
+    } else {
+        list.handler_events.clear();
+    }
+    Ok(list)
+}
+
+/// Renders the confirmation page for the events that match the filter.
+async fn confirm_matches(cx: &Context, problem: Option<&str>) -> Result<Response, Failure> {
+    let now = cx.snapshot()?.now();
+    let list = filter(cx, now, false)?;
+    let own = Counted::read(cx, &list, now).await?;
+    let mut shared = Counted::default();
+    if list.handler.is_some() {
+        shared = Counted::read(cx, &filter(cx, now, true)?, now).await?;
+    }
+    let takes_shared = own.total == 0;
+    let of_shared = html! {
+        @if shared.total > 0 {
             p.problem {
-                "The handler shares " (plural(shared as u64, "event")) " with other handlers. "
-                @if leaves_out { "These are left out; repeat this to skip them too." } @else { "None of them will get it." }
+                "The handler shares " (shared.number()) " event" @if shared.total != 1 { "s" } " with other handlers. "
+                @if takes_shared { "None of them will get it." } @else { "These are left out; repeat this to skip them too." }
             }
         }
     };
-    confirmation_page(cx, &events, facts, None)
+    let mut counted = if takes_shared { shared } else { own };
+    let needs_ids = steps::needs_ids(RepairKind::Skip, &list);
+    let has_more = needs_ids && counted.limit_to_ids();
+    let facts = html! {
+        (of_shared)
+        @if has_more { p.problem { "More events match. They are left out; repeat this to skip them too." } }
+    };
+    let mut fields = counted.fields(now);
+    fields.extend(needs_ids.then(|| counted.confirmed_field()));
+    fields.extend(takes_shared.then(|| ("shared", "1".to_owned())));
+    selected::check_matches(cx, &counted, &fields, &confirmation(counted.rows.len(), facts), problem)
 }
 
 pub(crate) async fn run(Extension(cx): Cx, Form(fields): Fields) -> Result<Response, Failure> {
     cx.require(Permission::Act)?;
     let fields = Params(fields);
     let ids = fields.ids()?;
-    let Some(reason) = fields.get("reason") else {
-        return confirmation_page(
-            &cx,
-            &selected::read(&cx, &ids).await?,
-            html! {},
-            Some("Say why it is not delivered."),
-        );
-    };
-    let mut outcomes = Vec::new();
-    for id in ids {
-        outcomes.push((id, skip(&cx, id, reason).await.map(|()| id)));
+    let reason = fields.get("reason");
+    if fields.get("before").is_some() {
+        if reason.is_none() {
+            return confirm_matches(&cx, Some(NO_REASON)).await;
+        }
+        let list = filter(&cx, steps::opened_at(&cx, &fields)?, fields.get("shared").is_some())?;
+        let progress = steps::step(&cx, RepairKind::Skip, &list, &fields).await?;
+        return Ok(progress.page(&cx, &fields, &progress.refusals_card()));
     }
-    selected::outcome(&cx, "skipped", outcomes)
+    if reason.is_none() {
+        let events = selected::read(&cx, &ids).await?;
+        return selected::check(&cx, &events, &confirmation(events.len(), html! {}), Some(NO_REASON));
+    }
+    RepairKind::Skip.of_selected(&cx, ids, reason).await
 }
 
-fn confirmation_page(
-    cx: &Context,
-    events: &[ListedRow],
-    facts: Markup,
-    problem: Option<&str>,
-) -> Result<Response, Failure> {
-    let note = match events.len() {
+fn confirmation(events: usize, facts: Markup) -> Confirmation<'static> {
+    let note = match events {
         1 => "It will never be delivered. Later events of its key continue.",
         _ => "They will never be delivered. Later events of their keys continue.",
     };
-    let confirmation = Confirmation { path: "skip", verb: "Skip", note, reason: Some(true), facts };
-    selected::check(cx, events, &confirmation, problem)
-}
-
-async fn skip(cx: &Arc<Context>, id: RowId, reason: &str) -> Result<(), Failure> {
-    let reason = reason.to_owned();
-    let skipped = cx.change(|cx| async move {
-        cx.shared.store.skip(id, cx.operator.name(), Some(&reason)).await?;
-        cx.report("skip", &id.to_string(), Some(&reason));
-        Ok(())
-    });
-    match skipped.await {
-        Ok(()) => Ok(()),
-        Err(failure) => Err(selected::explain(cx, id, failure).await),
-    }
+    Confirmation { path: "skip", verb: "Skip", note, reason: Some(true), facts }
 }

@@ -39,12 +39,35 @@
     return page;
   }
 
-  // Replaces the live regions that changed, unless they have the focus or an open <details>.
+  // Makes the children of `node` equal those of `next`. Elements are changed in place, so they keep the focus and their scroll
+  // position.
+  function patch(node, next) {
+    const [own, wanted] = [[...node.childNodes], [...next.childNodes]];
+    for (const extra of own.slice(wanted.length)) extra.remove();
+    for (const [index, child] of wanted.entries()) {
+      const old = own[index];
+      if (!old) node.append(child);
+      else if (old.nodeName !== child.nodeName) old.replaceWith(child);
+      else if (old.nodeType !== Node.ELEMENT_NODE) { if (old.data !== child.data) old.data = child.data; }
+      // A form keeps its token, so that both clicks of a double click send the same one.
+      else if (![old, child].every((field) => field.matches("[name=submission]"))) patchElement(old, child);
+    }
+  }
+
+  function patchElement(element, next) {
+    for (const name of element.getAttributeNames()) {
+      if (name !== "open" && !next.hasAttribute(name)) element.removeAttribute(name);
+    }
+    for (const { name, value } of next.attributes) {
+      if (element.getAttribute(name) !== value) element.setAttribute(name, value);
+    }
+    patch(element, next);
+  }
+
   function refresh(page) {
     for (const part of all("[data-live]")) {
       const next = page.getElementById(part.id);
-      const isUsed = part.id !== "notice" && (part.contains(document.activeElement) || one("details[open]", part));
-      if (next && !isUsed && next.innerHTML !== part.innerHTML) part.replaceChildren(...next.childNodes);
+      if (next) patch(part, next);
     }
   }
 
@@ -76,8 +99,8 @@
     for (const count of all("[data-count]")) count.textContent = n;
   }
 
-  // Submits the steps of a bulk replay until it is finished or stopped.
-  async function continueReplay(form) {
+  // Submits the steps of a bulk action until it is finished or stopped.
+  async function continueSteps(form) {
     let isStopped = false;
     while (form && !isStopped) {
       const button = one("button", form);
@@ -88,11 +111,11 @@
       try {
         page = await load(location.href, { method: "POST", body: new URLSearchParams(new FormData(form)) });
       } catch {
-        [button.type, button.textContent, button.onclick] = ["submit", "Next 100", null];
+        [button.type, button.textContent, button.onclick] = ["submit", "Continue", null];
         const problem = document.createElement("p");
         problem.className = "problem";
         problem.setAttribute("role", "alert");
-        problem.textContent = "The replay has stopped, because the console did not answer. The button continues it.";
+        problem.textContent = "The action has stopped, because the console did not answer. The button continues it.";
         button.before(problem); // the form has fields named like its methods
         return;
       }
@@ -113,7 +136,21 @@
     const copy = event.target.closest("[data-copy]");
     if (copy) navigator.clipboard.writeText(copy.dataset.copy).then(() => { copy.textContent = "Copied"; });
   });
+  // The second click of a double click would replace the response to the first one.
+  let submitted = {};
+  addEventListener("pageshow", () => { submitted = {}; });
+  document.addEventListener("submit", (event) => {
+    const isPending = submitted.form === event.target && event.timeStamp - submitted.at < 10000;
+    if (isPending && event.target.getAttribute("method") === "post") event.preventDefault();
+    else submitted = { form: event.target, at: event.timeStamp };
+  });
   document.addEventListener("keydown", (event) => {
+    // Enter in a confirmation presses its own button, and not the first one of the form.
+    const confirmation = event.target.matches("input") && event.target.closest("[data-confirm]");
+    if (event.key === "Enter" && confirmation && !event.isComposing) {
+      event.preventDefault();
+      one("button", confirmation).click();
+    }
     const isTyping = event.target.closest("input, select, textarea");
     if (event.key === "/" && !isTyping && !event.ctrlKey && !event.metaKey && root.dataset.keys !== "off") {
       event.preventDefault();
@@ -124,6 +161,6 @@
   localTimes(document);
   backToList(document);
   selected();
-  continueReplay(one("form[data-step]"));
+  continueSteps(one("form[data-step]"));
   setInterval(update, 5000);
 })();

@@ -4,12 +4,13 @@ use super::{event_handlers::handlers, timeline::timeline};
 use crate::{
     access::Permission,
     assets::icons::{EYE, REPLAY, SKIP, icon},
+    blocked,
     context::{Context, Cx},
     failure::Failure,
     filter::breadcrumb,
     layout::{Page, Tab},
     params::link,
-    parts::{ago, clock, command, date, event_name, hidden, state},
+    parts::{ago, clock, command, current_state, date, event_name, hidden, submission},
     shared::Snapshot,
     text::{counted, indented, plural},
 };
@@ -18,9 +19,10 @@ use chrono::{DateTime, Utc};
 use maud::{Markup, html};
 use outbox_core::{
     RowId, Status,
-    operate::{HandlerHistory, ListedRow, RowDetails},
+    operate::{Effect, HandlerHistory, ListedRow, RowDetails},
     spi::{RowState, parse_time},
 };
+use std::borrow::Cow;
 
 /// The most bytes of a payload that the page shows. The download has the whole payload.
 const MAX_PAYLOAD_BYTES: usize = 64 * 1_024;
@@ -40,16 +42,20 @@ pub(crate) async fn show(Extension(cx): Cx, Path(id): Path<String>) -> Result<Ma
     let cause = cause(&cx, &details.row).await?;
     let row = &details.row;
     let relatives = cx.shared.rows_of(row.message_id).await?;
+    let keys = match &row.ordering_key {
+        Some(key) if !snapshot.has_all_keys() => Cow::Owned(blocked::of_key(&cx, key).await?),
+        _ => Cow::Borrowed(&snapshot.keys),
+    };
     let retried = cx.params.get("retried").and_then(|at| parse_time(at, snapshot.now()));
     let main = html! {
         @if let Some(at) = retried {
             p.done role="status" { "Retry requested at " (clock(at, snapshot.now())) ". A relay tries the event as soon as it can." }
         }
         div #event data-live {
-            (heading(&cx, row, snapshot.now()))
+            (heading(&cx, row, snapshot))
             div.columns {
                 div {
-                    (timeline(&details, cause.as_ref(), snapshot))
+                    (timeline(&details, cause.as_ref(), &relatives, &keys, snapshot))
                     (handlers(&details.row, &histories, snapshot))
                     (effects(&details))
                     (payload(&cx, row))
@@ -74,7 +80,8 @@ async fn cause(cx: &Context, row: &ListedRow) -> Result<Option<ListedRow>, Failu
     Ok(cx.shared.rows_of(message).await?.into_iter().next())
 }
 
-fn heading(cx: &Context, row: &ListedRow, now: DateTime<Utc>) -> Markup {
+fn heading(cx: &Context, row: &ListedRow, snapshot: &Snapshot) -> Markup {
+    let now = snapshot.now();
     let id = row.id.to_string();
     let row_state = if cx.may(Permission::Act) { RowState::of(row, now) } else { None };
     let allows =
@@ -84,7 +91,7 @@ fn heading(cx: &Context, row: &ListedRow, now: DateTime<Utc>) -> Markup {
         p.path { (breadcrumb(row, now, "../")) " / " (id) }
         div.title {
             div {
-                h1 { (event_name(&row.event_type, row.event_version)) " " (state(row, now)) }
+                h1 { (event_name(&row.event_type, row.event_version)) " " (current_state(row, snapshot)) }
                 p.lead {
                     @if let Some(handler) = &row.handler { "Delivery " code { (id) } " to " code { (handler) } } @else { "Event " code { (id) } }
                     " " (summary(row, now))
@@ -93,7 +100,7 @@ fn heading(cx: &Context, row: &ListedRow, now: DateTime<Utc>) -> Markup {
             div.buttons {
                 @if allows(RowState::replay) { a.button.primary href=(link("../replay", [("id", &*id)])) { (icon(REPLAY)) " Replay…" } }
                 @if is_waiting && allows(RowState::retry_now) {
-                    form method="post" action="../retry" { (hidden([("id", &*id)])) button.primary { "Retry now" } }
+                    form method="post" action="../retry" { (submission()) (hidden([("id", &*id)])) button.primary { "Retry now" } }
                 }
                 @if allows(RowState::release) { a.button href=(link("../release", [("id", &*id)])) { "Release…" } }
                 @if allows(RowState::skip) { a.button.bad href=(link("../skip", [("id", &*id)])) { (icon(SKIP)) " Skip…" } }
@@ -120,18 +127,27 @@ fn effects(details: &RowDetails) -> Markup {
             section.card #effects {
                 div.head { h2 { "Effects that mustn’t repeat" } }
                 table.cards {
-                    thead { tr { th { "Handler" } th { "Effect" } th { "Called" } th { "Receipt" } } }
+                    thead { tr { th { "Handler" } th { "Effect" } th { "Called" } th { "Result" } } }
                     tbody { @for effect in &details.effects {
                         tr {
                             th scope="row" { code { (effect.handler) } }
-                            td data-title="Effect" { (effect.state.as_str()) }
+                            td data-title="Effect" { (effect.label()) }
                             td data-title="Called" { (date(effect.started_at)) }
-                            td data-title="Receipt" { @if let Some(receipt) = &effect.receipt { code { (receipt) } } @else { span.muted { "none" } } }
+                            td data-title="Result" { (result(effect)) }
                         }
                     } }
                 }
             }
         }
+    }
+}
+
+fn result(effect: &Effect) -> Markup {
+    match (effect.settles_at(), effect.receipt.as_deref()) {
+        (Some(until), _) => html! { "none yet; no other call until " (date(until)) },
+        (None, Some("")) if effect.is_step() => html! { span.muted { "hidden, like the payload" } },
+        (None, None | Some("")) => html! { span.muted { "none" } },
+        (None, Some(receipt)) => html! { code { (receipt) } },
     }
 }
 

@@ -1,7 +1,7 @@
 //! The table of an event's handlers, with what is recorded about each.
 
 use crate::{
-    assets::icons::{ALERT, CHECK, CLOCK},
+    assets::icons::{ALERT, CHECK, CLOCK, PAUSE},
     parts::{Tone, badge, class, clock},
     shared::Snapshot,
     text::plural,
@@ -54,7 +54,13 @@ fn runs_again(row: &ListedRow, history: &HandlerHistory) -> bool {
         _ if history.row.is_delivery() != row.id.is_delivery() => false,
         HandlerOutcome::Dead => row.finished_at.is_some(),
         outcome => {
-            matches!(outcome, HandlerOutcome::Waiting | HandlerOutcome::Claimed | HandlerOutcome::Retrying)
+            matches!(
+                outcome,
+                HandlerOutcome::Waiting
+                    | HandlerOutcome::Claimed
+                    | HandlerOutcome::Retrying
+                    | HandlerOutcome::Paused
+            )
         }
     }
 }
@@ -64,6 +70,7 @@ fn state(row: &ListedRow, history: &HandlerHistory, snapshot: &Snapshot) -> Mark
         HandlerOutcome::Succeeded | HandlerOutcome::Finished => (Tone::Good, Some(CHECK)),
         HandlerOutcome::Waiting | HandlerOutcome::Claimed => (Tone::Waiting, Some(CLOCK)),
         HandlerOutcome::Retrying => (Tone::Warning, Some(CLOCK)),
+        HandlerOutcome::Paused => (Tone::Warning, Some(PAUSE)),
         HandlerOutcome::Dead => (Tone::Bad, Some(ALERT)),
         _ => (Tone::Plain, None),
     };

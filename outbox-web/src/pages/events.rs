@@ -9,33 +9,36 @@ use crate::{
     assets::icons::{REPLAY, icon},
     context::{Context, Cx},
     failure::Failure,
-    filter::{DEAD, Filter, RETRYING, SKIPPED},
+    filter::{DEAD, Filter, Mistake, RETRYING, SKIPPED},
     layout::{Page, Tab},
     params::link,
-    parts::hidden,
+    search,
     shared::Snapshot,
-    text::{at_least, number, plural},
+    text::at_least,
 };
-use axum::Extension;
+use axum::{Extension, http::StatusCode};
 use chrono::{DateTime, SecondsFormat, Utc};
 use maud::{Markup, html};
 use outbox_core::{
-    RowId,
-    operate::{EventSignals, ListPage, ListRequest},
+    ErrorClass, RowId,
+    operate::{EventSignals, ListRequest},
     spi::parse_time,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of events on one page of the list.
 const PAGE_SIZE: u32 = 50;
-/// The most rows that an unindexed search scans for one page.
-pub(crate) const MAX_SCAN_ROWS: u32 = 20_000;
 
-pub(crate) async fn show(Extension(cx): Cx) -> Result<Markup, Failure> {
+pub(crate) async fn show(Extension(cx): Cx) -> Result<(StatusCode, Markup), Failure> {
     let snapshot = cx.snapshot()?;
     let now = snapshot.now();
-    let filter = Filter::parse(&cx.params, &["after", "opened"], &snapshot.signals, now)?;
+    let (filter, mistake) = Filter::parse_for_form(&cx.params, &["after", "opened"], &snapshot.signals, now);
     let title = filter.state.title;
+    if mistake.is_some() {
+        let main = html! { h1 { "Events" } (form(snapshot, &filter, mistake.as_ref())) };
+        return Ok((StatusCode::BAD_REQUEST, Page::fixed(title, Tab::Events).show(&cx, &main)));
+    }
+    let frame = Page { opened: Some(now), ..Page::live(title, Tab::Events) };
     if let Some(opened) = cx.params.get("opened").and_then(|text| parse_time(text, now)) {
         // This is a poll from an open list. Its rows stay in place, so only the tabs and the notice are refreshed.
         let later = if filter.state == &DEAD {
@@ -44,17 +47,14 @@ pub(crate) async fn show(Extension(cx): Cx) -> Result<Markup, Failure> {
             html! {}
         };
         let main = html! { (tabs(snapshot, &filter)) (later) };
-        return Ok(Page::live(title, Tab::Events).show(&cx, &main));
+        return Ok((StatusCode::OK, frame.show(&cx, &main)));
     }
     let after = cx.params.get("after").and_then(|id| id.parse().ok()).map(RowId);
-    let request = ListRequest {
-        newest_first: true,
-        after,
-        limit: PAGE_SIZE,
-        max_read: Some(MAX_SCAN_ROWS),
-        ..ListRequest::new(&filter.list)
-    };
-    let page = cx.shared.list(&request).await?;
+    let request =
+        ListRequest { newest_first: true, after, limit: PAGE_SIZE, ..ListRequest::new(&filter.list) };
+    let found = search::run(&cx, &request, |_| true).await?;
+    let page = &found.page;
+    let rest = found.rest(&cx, |next| filter.list_link(filter.state.name, &[("after", next)])).await;
     let groups = if filter.state == &DEAD && after.is_none() && page.rows.len() > 1 {
         dead_groups::card(&cx, snapshot, &filter).await?
     } else {
@@ -66,7 +66,7 @@ pub(crate) async fn show(Extension(cx): Cx) -> Result<Markup, Failure> {
         @if matches!(filter.state.name, "backlog" | "unfinished") {
             p.lead { "All unfinished events that match" @if filter.state.name == "backlog" { ", except scheduled ones" } "." }
         }
-        (form(snapshot, &filter))
+        (form(snapshot, &filter, None))
         (groups)
         form method="get" action="replay" {
             section.card {
@@ -74,13 +74,16 @@ pub(crate) async fn show(Extension(cx): Cx) -> Result<Markup, Failure> {
                 (toolbar(&cx, snapshot, &filter))
                 @if !page.rows.is_empty() { (actions_on_matches(&cx, &filter)) }
                 div #later data-live {}
-                (table(&cx, snapshot, &filter, &page))
+                (table(&cx, snapshot, &filter, page))
             }
-            (pagination(&filter, &page, after.is_some()))
+            p.pages {
+                @if after.is_some() { a href=(filter.list_link(filter.state.name, &[])) { "Newest events" } " " }
+                (rest)
+            }
             @if is_selectable(&cx, &filter) { (selection()) }
         }
     };
-    Ok(Page { opened: Some(now), ..Page::live(title, Tab::Events) }.show(&cx, &main))
+    Ok((StatusCode::OK, frame.show(&cx, &main)))
 }
 
 /// Renders a notice with the number of matching dead letters that have appeared since the list was opened.
@@ -124,7 +127,7 @@ fn tabs(snapshot: &Snapshot, filter: &Filter) -> Markup {
     let dead = dead.filter(|(class, _)| filter.list.errors.class.is_none_or(|chosen| chosen == **class));
     let tabs: [(_, _, Option<u64>); 7] = [
         (DEAD.name, "Dead letters", has_only(&["event", "class"]).then(|| dead.map(|(_, n)| n).sum())),
-        ("retrying", "Retrying", total(|event| event.retrying)),
+        ("retrying", snapshot.retrying_title(), total(|event| event.retrying)),
         ("waiting", "Waiting", total(|event| event.ready + event.blocked + event.scheduled)),
         ("claimed", "Claimed", total(|event| event.claimed + event.expired)),
         ("dispatched", "Dispatched", None),
@@ -151,14 +154,40 @@ fn tabs(snapshot: &Snapshot, filter: &Filter) -> Markup {
     }
 }
 
-fn form(snapshot: &Snapshot, filter: &Filter) -> Markup {
+/// The name, label and example of each field under "More".
+const MORE_FIELDS: [(&str, &str, &str); 17] = [
+    ("handler", "Handler", "mail.send"),
+    ("error", "Error contains", "550"),
+    ("cause", "Cause", "no such order *"),
+    ("aggregate", "Aggregate", "order/48112"),
+    ("aggregate-id", "Id of any aggregate", "48112"),
+    ("correlation", "Conversation", ""),
+    ("header", "Header", "webhook-endpoint=17"),
+    ("message", "Message id", ""),
+    ("claimed-by", "Relay", ""),
+    ("waits-for", "Waits for handler", "mail.send"),
+    ("tenant", "Its tenant or endpoint", ""),
+    ("failing-for", "Failing for", "10m"),
+    ("older-than", "Older than", "7d"),
+    ("newer-than", "Newer than", "24h"),
+    ("dead-since", "Dead since", "1h"),
+    ("deliveries", "With deliveries", "no"),
+    ("failed", "Has failed", "yes"),
+];
+
+/// The fields that only links set.
+const RARE_FIELDS: [&str; 4] = ["aggregate-id", "dead-since", "deliveries", "failed"];
+
+fn form(snapshot: &Snapshot, filter: &Filter, mistake: Option<&Mistake>) -> Markup {
     let signals = &snapshot.signals;
     let mut events: BTreeSet<String> =
         signals.events.iter().map(|event| event.event_name().to_string()).collect();
     events.extend(signals.relays.iter().flat_map(|relay| relay.handlers.keys()).map(ToString::to_string));
     events.extend(filter.get("event").map(str::to_owned));
     let events = events.iter().map(|event| (&**event, &**event));
-    let classes = outbox_core::ErrorClass::ALL.iter().map(|class| (class.as_str(), class.as_str()));
+    let classes = ErrorClass::ALL.iter().map(|class| class.as_str());
+    let mistyped = filter.get("class").filter(|class| class.parse::<ErrorClass>().is_err());
+    let classes = classes.map(|class| (class, class)).chain(mistyped.map(|class| (class, class)));
     let (field, label) =
         if filter.state == &DEAD { ("dead-since", "Dead since") } else { ("newer-than", "Stored") };
     let spans =
@@ -167,36 +196,24 @@ fn form(snapshot: &Snapshot, filter: &Filter) -> Markup {
     let dead_since = if field == "dead-since" { filter.list.dead_since } else { None };
     let instant = dead_since.map(|at| at.format("%Y-%m-%d %H:%M:%S UTC").to_string());
     let exact = exact.map(|value| (value, instant.as_deref().unwrap_or(value)));
-    let others = [
-        ("handler", "Handler", "mail.send"),
-        ("error", "Error contains", "550"),
-        ("cause", "Cause", "no such order *"),
-        ("aggregate", "Aggregate", "order/48112"),
-        ("correlation", "Conversation", ""),
-        ("header", "Header", "webhook-endpoint=17"),
-        ("message", "Message id", ""),
-        ("claimed-by", "Relay", ""),
-        ("waits-for", "Waits for handler", "mail.send"),
-        ("tenant", "Its tenant or endpoint", ""),
-        ("failing-for", "Failing for", "10m"),
-        ("older-than", "Older than", "7d"),
-        ("newer-than", "Newer than", "24h"),
-    ];
-    let others = || others.iter().filter(|(name, ..)| *name != field);
+    // A rare field is shown while it is set, so the form drops no condition.
+    let is_shown = |name: &str| name != field && (!RARE_FIELDS.contains(&name) || filter.get(name).is_some());
+    let others = || MORE_FIELDS.iter().filter(|(name, ..)| is_shown(name));
+    let invalid = mistake.and_then(|mistake| mistake.field);
     let chosen: Vec<_> = filter.fields.iter().map(|(_, value)| &**value).collect();
     let chosen = if chosen.is_empty() { "none".to_owned() } else { chosen.join(", ") };
     html! {
+        @if let Some(mistake) = mistake { p #problem.problem role="alert" { (mistake.text) } }
         // On a phone the fields are folded. The style sheet opens them elsewhere.
-        details.folded { summary { "Filter: " (chosen) } form.filter action="events" {
+        details.folded open[mistake.is_some()] { summary { "Filter: " (chosen) } form.filter action="events" {
             input type="hidden" name="state" value=(filter.state.name);
-            (hidden(["deliveries", "failed"].into_iter().filter_map(|name| Some((name, filter.get(name)?)))))
             (select(filter, "event", "Event", "Any", events))
             (select(filter, "class", "Error class", "Any", classes))
-            (text(filter, "key", "Ordering key", "order/48112"))
+            (text(filter, "key", "Ordering key", "order/48112", invalid))
             (select(filter, field, label, "Any time", spans.into_iter().chain(exact)))
             details open[others().any(|(name, ..)| filter.get(name).is_some())] {
                 summary { "More" }
-                div { @for (name, label, example) in others() { (text(filter, name, label, example)) } }
+                div { @for (name, label, example) in others() { (text(filter, name, label, example, invalid)) } }
             }
             button { "Filter" }
             @if !filter.fields.is_empty() { a.clear href=(link("events", [("state", filter.state.name)])) { "Clear" } }
@@ -223,12 +240,14 @@ fn select<'a>(
     }
 }
 
-fn text(filter: &Filter, name: &str, label: &str, example: &str) -> Markup {
+fn text(filter: &Filter, name: &str, label: &str, example: &str, invalid: Option<&str>) -> Markup {
+    let is_invalid = invalid == Some(name);
     let value = filter.get(name).unwrap_or_default();
     html! {
         div.field {
             label for={ "f-" (name) } { (label) }
-            input id={ "f-" (name) } name=(name) value=(value) placeholder=(example) autocomplete="off";
+            input id={ "f-" (name) } name=(name) value=(value) placeholder=(example) autocomplete="off" autofocus[is_invalid]
+                aria-invalid=[is_invalid.then_some("true")] aria-describedby=[is_invalid.then_some("problem")];
         }
     }
 }
@@ -310,20 +329,6 @@ fn waiting(filter: &Filter) -> Markup {
                 @for (state, title) in kinds {
                     a.chip href=(filter.list_link(state, &[])) aria-current=[(state == filter.state.name).then_some("true")] { (title) }
                 }
-            }
-        }
-    }
-}
-
-fn pagination(filter: &Filter, page: &ListPage, is_later_page: bool) -> Markup {
-    html! {
-        p.pages {
-            @if is_later_page { a href=(filter.list_link(filter.state.name, &[])) { "Newest events" } " " }
-            @if let Some(next) = page.next {
-                @if (page.rows.len() as u64) < u64::from(PAGE_SIZE) {
-                    "Found " (plural(page.rows.len() as u64, "event")) " among the last " (number(MAX_SCAN_ROWS.into())) ". "
-                }
-                a href=(filter.list_link(filter.state.name, &[("after", &next.to_string())])) { "Older events" }
             }
         }
     }

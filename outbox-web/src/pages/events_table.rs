@@ -5,16 +5,16 @@ use crate::{
     context::Context,
     filter::{DEAD, Filter, SKIPPED},
     params::link,
-    parts::{Tone, badge, class, event_name, recipient, state, when},
+    parts::{Tone, badge, class, current_state, event_name, recipient, when},
     shared::Snapshot,
-    text::number,
+    text::at_least,
 };
 use maud::{Markup, html};
 use outbox_core::operate::{ListPage, ListedRow};
 
 pub(super) fn table(cx: &Context, snapshot: &Snapshot, filter: &Filter, page: &ListPage) -> Markup {
     if page.rows.is_empty() && page.unreadable.is_empty() {
-        return empty_message(filter, page);
+        return empty_message(cx, filter, page);
     }
     let is_selectable = is_selectable(cx, filter);
     let is_dead = filter.state == &DEAD;
@@ -56,7 +56,7 @@ fn operator(event: &ListedRow) -> Markup {
     }
 }
 
-fn empty_message(filter: &Filter, page: &ListPage) -> Markup {
+fn empty_message(cx: &Context, filter: &Filter, page: &ListPage) -> Markup {
     let what = match filter.state.name {
         "replayable" => "dead letters".to_owned(),
         "all" => "events".to_owned(),
@@ -66,7 +66,7 @@ fn empty_message(filter: &Filter, page: &ListPage) -> Markup {
     };
     html! {
         p.empty {
-            "No " (what) @if page.next.is_some() { " found so far" } "."
+            "No " @if cx.params.get("after").is_some() { "older " } (what) @if page.next.is_some() { " found so far" } "."
             @if !filter.fields.is_empty() { " " a href=(link("events", [("state", filter.state.name)])) { "Clear the filter" } }
         }
     }
@@ -76,7 +76,7 @@ fn row(snapshot: &Snapshot, filter: &Filter, event: &ListedRow, is_selectable: b
     let id = event.id.to_string();
     let now = snapshot.now();
     let is_dead = filter.state == &DEAD;
-    let behind = snapshot.keys.iter().find(|key| key.waits_for(event.id)).map_or(0, |key| key.followers);
+    let behind = snapshot.keys.iter().find(|key| key.waits_for(event.id)).filter(|key| key.followers > 0);
     let is_skipped = filter.state == &SKIPPED;
     let at = if is_skipped {
         event.resolved_at
@@ -100,7 +100,7 @@ fn row(snapshot: &Snapshot, filter: &Filter, event: &ListedRow, is_selectable: b
             }
             td data-title="State" {
                 @if is_dead { (class(event.error_class.as_deref().unwrap_or_default())) }
-                @else { (state(event, now)) }
+                @else { (current_state(event, snapshot)) }
                 @if snapshot.is_unroutable(event) { " " (badge(Tone::Bad, None, "no relay handles it")) }
             }
             td.error { div.two-lines {
@@ -110,7 +110,7 @@ fn row(snapshot: &Snapshot, filter: &Filter, event: &ListedRow, is_selectable: b
             td data-title="Key" {
                 @if let Some(key) = &event.ordering_key {
                     a.id href=(link("keys", [("key", &**key)])) { (key) }
-                    @if behind > 0 { span.second { (number(behind)) " waiting" } }
+                    @if let Some(behind) = behind { span.second { (at_least(behind.followers, behind.is_counted())) " waiting" } }
                 }
             }
             td { (when(at, now)) }

@@ -5,7 +5,7 @@ use crate::{
     context::Context,
     params::link,
     parts::{Tone, badge, when},
-    text::{at_least, number, span},
+    text::{at_least, span},
 };
 use maud::{Markup, html};
 use outbox_core::operate::{HandlerSignals, Signals};
@@ -28,7 +28,9 @@ pub(super) fn table(cx: &Context, signals: &Signals) -> Markup {
 }
 
 fn row(cx: &Context, signals: &Signals, handler: &HandlerSignals) -> Markup {
+    let is_paused = signals.pause_of(handler).is_some();
     let state = match &handler.retired_by {
+        _ if handler.is_running && is_paused => html! {},
         _ if handler.is_running => badge(Tone::Good, None, "running"),
         Some(by) => html! { (badge(Tone::Plain, None, "retired")) span.second { "by " (by) } },
         None => badge(if handler.backlog() > 0 { Tone::Bad } else { Tone::Warning }, None, "stopped"),
@@ -47,11 +49,11 @@ fn row(cx: &Context, signals: &Signals, handler: &HandlerSignals) -> Markup {
                     }
                 }
             }
-            td data-title="State" { (state) }
+            td data-title="State" { (state) @if is_paused { " " (badge(Tone::Warning, None, "paused")) } }
             td.number.zero[backlog == 0] data-title="Backlog" { (at_least(backlog, handler.is_complete())) }
             td.number data-title="Lag" { (span(signals.age(handler.ready_since()))) }
             td.number.zero[dead == 0] data-title="Dead letters" {
-                @if dead > 0 { a href=(link("events", [("handler", &*handler.id)])) { (number(dead)) } } @else { "0" }
+                @if dead > 0 { a href=(link("events", [("handler", &*handler.id)])) { (at_least(dead, signals.has_all_dead())) } } @else { "0" }
             }
             td { (trend(handler, &of_handler(cx, signals, handler))) }
             td data-title="Last seen" {

@@ -3,12 +3,13 @@
 use crate::{
     access::Permission,
     assets::icons::{REPLAY, icon},
+    blocked,
     context::{Context, Cx},
     failure::Failure,
     filter::invalid,
     layout::{Page, Tab},
     params::link,
-    parts::{ago, cause, event_name, hidden, shows_all, when},
+    parts::{ago, cause, event_name, hidden, shows_all, submission, when},
     shared::Snapshot,
     text::{at_least, counted},
 };
@@ -39,18 +40,23 @@ pub(crate) async fn show(Extension(cx): Cx) -> Result<Markup, Failure> {
     let all =
         link("keys", [("cause", chosen), ("all", "1")].into_iter().filter(|(_, value)| !value.is_empty()));
     // The expanded key is moved to the top.
-    let own = open.and_then(|open| snapshot.keys.iter().find(|key| key.key == open));
+    let blocks = match open {
+        Some(key) => blocked::of_key(&cx, key).await?,
+        None => Vec::new(),
+    };
+    let own = blocks.first();
     let of_open = match open {
         Some(key) => first_events(&cx, key, own.map(|key| key.head)).await?,
         None => Vec::new(),
     };
     // Each handler with deliveries can block the same key.
-    keys.retain(|key| Some(*key) != own);
-    keys.splice(0..0, own);
-    let n = blocked.keys();
+    keys.retain(|key| !blocks.contains(key));
+    keys.splice(0..0, &blocks);
+    let n = blocked.keys().max(blocks.len() as u64);
     let title = match n {
-        0 => "No ordering key is blocked".to_owned(),
-        1 => "1 ordering key is blocked".to_owned(),
+        0 if blocked.is_complete => "No ordering key is blocked".to_owned(),
+        0 => "No blocked ordering key was found".to_owned(),
+        1 if blocked.is_complete => "1 ordering key is blocked".to_owned(),
         _ => format!("{} ordering keys are blocked", at_least(n, blocked.is_complete)),
     };
     let dead = snapshot.signals.total(outbox_core::operate::EventSignals::dead_letters);
@@ -70,6 +76,9 @@ pub(crate) async fn show(Extension(cx): Cx) -> Result<Markup, Failure> {
         @if let (Some(key), None) = (open, own) { (unblocked(key, &of_open)) }
         @if !keys.is_empty() { (table(&cx, snapshot, &keys, own, &of_open)) }
         @if !rest.is_empty() { p.pages { "These are the keys with the most waiting events. " a href=(all) { "Show the others too" } } }
+        @if !snapshot.has_all_keys() {
+            p.note { "Counting has stopped at its limit, so more keys may be blocked. To check one, search for it, and open it from its events." }
+        }
     };
     Ok(Page::fixed("Blocked keys", Tab::Blocked).show(&cx, &main))
 }
@@ -116,7 +125,7 @@ fn unblocked(key: &str, events: &[ListedRow]) -> Markup {
         section.card.text {
             h2 { code { (key) } }
             p { "This key is not blocked." }
-            @if !events.is_empty() { p.chain { (chain(&events.iter().collect::<Vec<_>>(), 0)) } }
+            @if !events.is_empty() { p.chain { (chain(&events.iter().collect::<Vec<_>>(), 0)) @if events.len() >= MAX_KEY_EVENTS as usize { " → …" } } }
             p { a href=(link("events", [("state", "all"), ("key", key)])) { "All events of this key" } }
         }
     }
@@ -180,7 +189,7 @@ fn is_behind(row: RowId, head: RowId) -> bool {
 fn row(cx: &Context, snapshot: &Snapshot, key: &BlockedKey, most: u64, is_open: bool) -> Markup {
     let id = key.newest.to_string();
     let now = snapshot.now();
-    let share = key.followers * 100 / most;
+    let share = (key.followers * 100 / most).min(100);
     html! {
         tr.open[is_open] {
             th scope="row" { a.id href=(link("keys", [("key", &*key.key)])) { (key.key) } }
@@ -211,7 +220,7 @@ fn buttons(key: &BlockedKey, id: &str) -> Markup {
             // The key unblocks itself when the replay succeeds. The replay's own page has the possible actions.
             BlockCause::Replaying => {}
             BlockCause::Backoff { .. } => {
-                form method="post" action="retry" { (hidden([("id", id)])) button.small { "Retry now" } }
+                form method="post" action="retry" { (submission()) (hidden([("id", id)])) button.small { "Retry now" } }
             }
             BlockCause::Dead => {
                 a.button.small href=(link("replay", [("id", id)])) { "Replay…" } " "

@@ -15,6 +15,7 @@ pub(crate) mod overview;
 mod overview_findings;
 pub(crate) mod payload;
 pub(crate) mod relays;
+pub(crate) mod replays;
 pub(crate) mod settings;
 mod timeline;
 pub(crate) mod trends;

@@ -40,7 +40,7 @@ fn row(snapshot: &Snapshot, outage: &Outage) -> Markup {
             td data-title="Tenant" { @if let Some(tenant) = &outage.tenant { (tenant_name(&outage.handler, tenant)) } @else { span.muted { "all" } } }
             td.number data-title="Backlog" {
                 a href=(link_of(&outage.filter)) { (at_least(outage.backlog, outage.is_complete)) }
-                @if outage.behind > 0 { span.second { (number(outage.behind)) " more behind them" } }
+                @if outage.behind > 0 { span.second { (at_least(outage.behind, snapshot.has_all_keys())) " more behind them" } }
             }
             td.error { div.two-lines { (outage.error) } }
             td { (when(outage.since, snapshot.now())) }

@@ -103,7 +103,7 @@ fn finding(card: &FindingCard, is_first: bool) -> Markup {
     html! {
         div.finding {
             span class={ "sign " (tone.class()) } { (crate::assets::icons::icon(path)) }
-            div { h2 { (card.title) } p.two-lines { (card.text) } }
+            div { h2 { (card.title) } p { (card.text) } }
             @if let Some((label, href)) = &card.button {
                 a.button.primary[is_first] href=(href) { (label) }
             }
@@ -165,7 +165,7 @@ fn tile(snapshot: &Snapshot, tile: &Tile) -> Markup {
     };
     let tone = if value == "0" { Tone::Plain } else { tile.tone };
     let content = html! {
-        span.title { (tile.title) }
+        span.title { @if matches!(tile.figure, Figure::Retrying) { (snapshot.retrying_title()) } @else { (tile.title) } }
         span class={ "value " (tone.class()) } { (value) small { (unit) } }
         span.note { (tile.note) }
     };
@@ -196,7 +196,7 @@ fn table(cx: &Context, snapshot: &Snapshot) -> Markup {
                     table.cards {
                         thead { tr {
                             th { "Event" }
-                            @for title in ["Ready", "Blocked", "Retrying", "Scheduled", "Claimed", "Dead letters", "Lag"] {
+                            @for title in ["Ready", "Blocked", snapshot.retrying_title(), "Scheduled", "Claimed", "Dead letters", "Lag"] {
                                 th.number { (title) }
                             }
                         } }
@@ -214,7 +214,7 @@ fn row(snapshot: &Snapshot, event: &EventSignals) -> Markup {
     let cells = [
         ("Ready", "ready", event.ready),
         ("Blocked", "blocked", event.blocked),
-        ("Retrying", "retrying", event.retrying),
+        (snapshot.retrying_title(), "retrying", event.retrying),
         ("Scheduled", "scheduled", event.scheduled),
         ("Claimed", "claimed", event.claimed + event.expired),
         ("Dead letters", DEAD.name, event.dead_letters()),

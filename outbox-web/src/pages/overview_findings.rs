@@ -26,8 +26,8 @@ use std::cmp::Reverse;
 /// The number of findings (diagnosed problems) that the overview page shows in full.
 const MAX_FIRST_SCREEN_FINDINGS: usize = 6;
 
-/// The longest cause that a card shows in full.
-const MAX_CAUSE_BYTES: usize = 100;
+/// The longest cause or error that a card shows in full.
+const MAX_CAUSE_BYTES: usize = 250;
 
 /// The category of a finding. Findings that don't fit on the first screen are counted by category.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -189,8 +189,8 @@ fn dead(rows: &AffectedRows<'_>, snapshot: &Snapshot) -> FindingCard {
         text = vec!["A partition or stream went back, so events may be repeated or lost.".to_owned()];
     }
     let behind = snapshot.keys.iter().filter(|key| key.cause == BlockCause::Dead && key.event == name);
-    let (behind, is_counted) =
-        behind.fold((0, true), |(n, all), key| (n + key.followers, all && key.is_counted()));
+    let (behind, is_counted) = behind
+        .fold((0, snapshot.has_all_keys()), |(n, all), key| (n + key.followers, all && key.is_counted()));
     if behind > 0 {
         text.push(format!("{} waiting behind them.", are(behind, is_counted, "other event")));
     }
@@ -209,11 +209,14 @@ fn main_causes(event: &EventName, snapshot: &Snapshot) -> Vec<String> {
     let Some(causes) = snapshot.causes.get(event) else { return Vec::new() };
     let sentence = |(DeadGroup { handler, cause, .. }, count): &(DeadGroup, u64)| {
         let handler = handler.as_ref().map(|id| format!(" in {}", snapshot.name_of(id))).unwrap_or_default();
-        let (shown, cut) = cause.split_at(cause.floor_char_boundary(MAX_CAUSE_BYTES));
-        let more = if cut.is_empty() { "" } else { "…" };
-        format!("{} failed{handler} with “{shown}{more}”.", at_least(*count, causes.is_complete))
+        format!("{} failed{handler} with “{}”.", at_least(*count, causes.is_complete), shortened(cause))
     };
     causes.groups.iter().map(sentence).collect()
+}
+
+fn shortened(error: &str) -> String {
+    let (shown, rest) = error.split_at(error.floor_char_boundary(MAX_CAUSE_BYTES));
+    format!("{shown}{}", if rest.is_empty() { "" } else { "…" })
 }
 
 fn unroutable(rows: &AffectedRows<'_>, snapshot: &Snapshot) -> FindingCard {
@@ -249,7 +252,7 @@ fn outage(outage: &Outage, snapshot: &Snapshot) -> FindingCard {
     let who =
         tenant.as_ref().map_or_else(|| handler.to_owned(), |tenant| format!("{handler} for “{tenant}”"));
     let more = if *behind > 0 {
-        format!(", and {} more behind them", at_least(*behind, true))
+        format!(", and {} more behind them", at_least(*behind, snapshot.has_all_keys()))
     } else {
         String::new()
     };
@@ -257,7 +260,11 @@ fn outage(outage: &Outage, snapshot: &Snapshot) -> FindingCard {
         kind: Kind::Outage,
         icon: (ALERT, Tone::Bad),
         title: format!("{who} has failed for {}", since(outage.since, snapshot.now())),
-        text: format!("{} waiting{more}. Last error: {error}", are(*backlog, *is_complete, "event")),
+        text: format!(
+            "{} waiting{more}. Last error: {}",
+            are(*backlog, *is_complete, "event"),
+            shortened(error)
+        ),
         button: Some(show_events(&outage.filter, *backlog, *is_complete)),
         events: backlog + behind,
     }

@@ -2,7 +2,7 @@
 
 use crate::{
     params::link,
-    parts::{ago, class, clock, since},
+    parts::{ago, class, clock, paused_by, since},
     shared::Snapshot,
     text::{counted, plural},
 };
@@ -13,7 +13,14 @@ use outbox_core::{
     operate::{BlockedKey, ListedAttempt, ListedRow, RowDetails},
 };
 
-pub(super) fn timeline(details: &RowDetails, cause: Option<&ListedRow>, snapshot: &Snapshot) -> Markup {
+/// Renders the history of a row. `relatives` are the rows of its message, and `keys` includes its key if that is blocked.
+pub(super) fn timeline(
+    details: &RowDetails,
+    cause: Option<&ListedRow>,
+    relatives: &[ListedRow],
+    keys: &[BlockedKey],
+    snapshot: &Snapshot,
+) -> Markup {
     let row = &details.row;
     let now = snapshot.now();
     html! {
@@ -24,14 +31,59 @@ pub(super) fn timeline(details: &RowDetails, cause: Option<&ListedRow>, snapshot
                     div { h3 { "Raised and stored" } p.muted { (origin(row, cause)) } }
                     (time(row.created_at, now))
                 }
+                @if details.attempts.len() >= RowDetails::MAX_ATTEMPTS as usize { li { div { h3 { "Earlier failures are not shown" } } } }
                 @for attempt in &details.attempts { (failed(attempt, now)) }
-                (end(row, snapshot))
-                @if let Some(new) = row.replayed_as {
-                    li { div { h3 { "Replayed as event " a.id href=(new) { (new) } } p { "Its page says who did it, and how it went." } } }
-                }
+                (end(row, keys, snapshot))
+                @for later in later_rows(row, relatives) { (repeated(later)) }
                 @if let (Some(Status::Dead), Some(at)) = (row.known_status(), row.resolved_at) { (resolved(row, at, now)) }
             }
         }
+    }
+}
+
+/// Returns the rows that operators have made of this row: its replays, and the deliveries of an event that was sent again.
+fn later_rows<'a>(row: &ListedRow, relatives: &'a [ListedRow]) -> Vec<&'a ListedRow> {
+    let is_later = |other: &&ListedRow| {
+        let is_replay = other.handler == row.handler && other.replay > row.replay;
+        is_replay
+            || (row.handler.is_none() && other.handler.is_some() && (other.replay > 0 || is_requested(other)))
+    };
+    let mut later: Vec<_> = relatives.iter().filter(is_later).collect();
+    later.sort_by_key(|other| (other.id.is_delivery(), other.id.0.unsigned_abs()));
+    later
+}
+
+/// Whether the operator of a row is the one who has asked for it. A resolved dead letter names who skipped it instead.
+fn is_requested(row: &ListedRow) -> bool {
+    row.operated_by.is_some() && (row.resolved_at.is_none() || row.known_status() == Some(Status::Dispatched))
+}
+
+/// Renders who has asked for a row, and why. If a later action has replaced that record, the reason of that action repeats it.
+fn requested_by(row: &ListedRow) -> Markup {
+    html! {
+        @if is_requested(row) {
+            ", by " (row.operated_by.as_deref().unwrap_or_default())
+            @if let Some(reason) = &row.operator_reason { ": “" (reason) "”" }
+        }
+    }
+}
+
+/// Renders the timeline entry of a replay, or of a delivery that an operator has asked for.
+fn repeated(later: &ListedRow) -> Markup {
+    html! {
+        li { div {
+            h3 {
+                @if later.replay > 0 { "Replayed as " } @else { "Sent again as " }
+                @if later.id.is_delivery() { "delivery " } @else { "event " } a.id href=(later.id) { (later.id) }
+            }
+            p {
+                @if let Some(handler) = &later.handler { "For " code { (handler) } } @else { "Replay " (later.replay) }
+                (requested_by(later))
+                @if let (false, Some(by)) = (is_requested(later), &later.operated_by) {
+                    ", skipped by " (by) @if let Some(reason) = &later.operator_reason { ": “" (reason) "”" }
+                }
+            }
+        } }
     }
 }
 
@@ -41,15 +93,8 @@ fn time(at: DateTime<Utc>, now: DateTime<Utc>) -> Markup {
 
 fn origin(row: &ListedRow, cause: Option<&ListedRow>) -> Markup {
     html! {
-        @if row.replay > 0 {
-            "Replay " (row.replay) " of this message"
-            // Once a dead letter is resolved, these columns name who resolved it instead.
-            @if row.resolved_at.is_none() || row.known_status() == Some(Status::Dispatched) {
-                ", by " (row.operated_by.as_deref().unwrap_or("an operator"))
-                @if let Some(reason) = &row.operator_reason { ": “" (reason) "”" }
-            }
-            ". "
-        }
+        @if row.replay > 0 { "Replay " (row.replay) " of this message" (requested_by(row)) ". " }
+        @else if is_requested(row) { "Sent again" (requested_by(row)) ". " }
         @if let (Some(kind), Some(id)) = (&row.aggregate_type, &row.aggregate_id) {
             "By " (kind) "/" (id) @if let Some(version) = row.aggregate_version { ", version " (version) } ". "
         }
@@ -83,10 +128,10 @@ fn failed(attempt: &ListedAttempt, now: DateTime<Utc>) -> Markup {
 }
 
 /// Renders the timeline entry with the row's current state and what happens next.
-fn end(row: &ListedRow, snapshot: &Snapshot) -> Markup {
+fn end(row: &ListedRow, keys: &[BlockedKey], snapshot: &Snapshot) -> Markup {
     let now = snapshot.now();
     match row.known_status() {
-        Some(Status::Dead) => dead(row, snapshot),
+        Some(Status::Dead) => dead(row, keys, snapshot),
         Some(Status::Dispatched) if row.id.is_delivery() => html! {
             li.good { div { h3 { "Succeeded" } } @if let Some(at) = row.finished_at { (time(at, now)) } }
         },
@@ -102,19 +147,19 @@ fn end(row: &ListedRow, snapshot: &Snapshot) -> Markup {
                 @if let Some(at) = row.lease_expires_at { div.at { "until " (clock(at, now)) } }
             }
         },
-        Some(Status::Pending) => html! { li.now { div { (pending(row, snapshot)) } } },
+        Some(Status::Pending) => html! { li.now { div { (pending(row, keys, snapshot)) } } },
         _ => html! {},
     }
 }
 
-fn pending(row: &ListedRow, snapshot: &Snapshot) -> Markup {
+fn pending(row: &ListedRow, keys: &[BlockedKey], snapshot: &Snapshot) -> Markup {
     let now = snapshot.now();
     // A blocked key doesn't name its handler, so only rows of the outbox can be matched to a key.
     let is_behind = |key: &&BlockedKey| {
         let is_event = !key.head.is_delivery() && !row.id.is_delivery();
         is_event && Some(&key.key) == row.ordering_key.as_ref() && !key.waits_for(row.id)
     };
-    let ahead = snapshot.keys.iter().find(is_behind);
+    let ahead = keys.iter().find(is_behind);
     html! {
         @if snapshot.is_unroutable(row) {
             h3 { "No live relay handles this event" }
@@ -122,6 +167,10 @@ fn pending(row: &ListedRow, snapshot: &Snapshot) -> Markup {
         } @else if let Some(ahead) = ahead {
             h3 { "Waiting behind event " a.id href=(ahead.newest) { (ahead.newest) } }
             p { "Events of " (ahead.key) " are delivered in order." }
+        } @else if let Some(entry) = snapshot.pause_of(row) {
+            h3 { "Waiting until " (entry.pause) " is resumed" } p { (paused_by(entry, now)) }
+        } @else if row.available_at > now && row.error_class.as_deref() == Some(ErrorClass::Paused.as_str()) {
+            h3 { "Postponed by a pause" } p { "Relays deliver it when the pause has ended." }
         } @else if row.available_at > now {
             h3 { "Next attempt " (ago(row.available_at, now)) } p { "Relays retry it automatically." }
         } @else {
@@ -130,7 +179,7 @@ fn pending(row: &ListedRow, snapshot: &Snapshot) -> Markup {
     }
 }
 
-fn dead(row: &ListedRow, snapshot: &Snapshot) -> Markup {
+fn dead(row: &ListedRow, keys: &[BlockedKey], snapshot: &Snapshot) -> Markup {
     let why = match row.error_class.as_deref().and_then(|class| class.parse().ok()) {
         Some(ErrorClass::Terminal) => "a handler rejected it",
         Some(ErrorClass::Decode | ErrorClass::Unreadable) => "it can't be read",
@@ -140,7 +189,7 @@ fn dead(row: &ListedRow, snapshot: &Snapshot) -> Markup {
         Some(ErrorClass::LeaseExpired) => "its relay crashed each time",
         _ => "all attempts are used up",
     };
-    let behind = snapshot.keys.iter().find(|key| key.waits_for(row.id));
+    let behind = keys.iter().find(|key| key.waits_for(row.id));
     let is_open = row.resolved_at.is_none() && row.replayed_as.is_none();
     html! {
         li.dead {

@@ -8,8 +8,8 @@ use crate::{
     history::Sample,
     layout::{Page, Tab},
     params::link,
-    parts::{Tone, ago, first_rows, show_all},
-    text::{at_least, number, span},
+    parts::{Tone, ago, badge, first_rows, paused_by, show_all},
+    text::{at_least, span},
     trend::{Trend, current},
 };
 use axum::{Extension, http::StatusCode};
@@ -35,9 +35,12 @@ pub(crate) async fn show(Extension(cx): Cx) -> Result<Markup, Failure> {
         p.path { a href="relays#handlers" { "Handlers" } }
         h1 { (handler.name()) }
         div #handler data-live {
+            @if let Some(entry) = signals.pause_of(handler) {
+                p { (badge(Tone::Warning, None, "paused")) " " (paused_by(entry, cx.snapshot()?.now())) }
+            }
             (outages_table::table(&cx, cx.snapshot()?, Some(&handler.id), &link("handler", [("id", id)])))
             (charts(&of_handler(&cx, signals, handler)))
-            @if !handler.shared.is_empty() {
+            @if !handler.shared.is_empty() && !cx.snapshot()?.is_complete() {
                 p.muted { "Its backlog includes the events that it shares with other handlers. It may have handled some of them." }
             }
         }
@@ -78,7 +81,11 @@ pub(super) fn charts(samples: &[Sample]) -> Markup {
         line("Dead letters", Tone::Bad, false, &|sample| Some(sample.dead)),
         line("Retrying", Tone::Warning, true, &|sample| Some(sample.retrying)),
     ];
-    let failed = format!("{} dead, {} retrying", number(last.dead), number(last.retrying));
+    let failed = format!(
+        "{} dead, {} retrying",
+        at_least(last.dead, last.has_all_dead),
+        at_least(last.retrying, last.is_complete)
+    );
     let charts = [
         Chart {
             title: "Backlog",
@@ -115,9 +122,12 @@ pub(super) fn behind(cx: &Context, signals: &Signals) -> Markup {
                     tbody { @for (handler, samples) in first_rows(cx, &behind) {
                         @let now = current(samples);
                         tr {
-                            th scope="row" { code { (handler.name()) } }
+                            th scope="row" {
+                                code { (handler.name()) }
+                                @if signals.pause_of(handler).is_some() { " " (badge(Tone::Warning, None, "paused")) }
+                            }
                             td.number.zero[now.backlog == 0] data-title="Backlog" { (at_least(now.backlog, now.is_complete)) }
-                            td.number.zero[now.dead == 0] data-title="Dead letters" { (number(now.dead)) }
+                            td.number.zero[now.dead == 0] data-title="Dead letters" { (at_least(now.dead, now.has_all_dead)) }
                             td { (trend(handler, samples)) }
                         }
                     } }

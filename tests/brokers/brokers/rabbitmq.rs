@@ -10,6 +10,10 @@ use lapin::{
 };
 use outbox_rabbitmq::RabbitMq;
 use outbox_tests::broker::{Broker, Received};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+};
 
 /// A connection to RabbitMQ.
 pub(crate) struct RabbitMqBroker {
@@ -17,6 +21,26 @@ pub(crate) struct RabbitMqBroker {
 }
 
 impl RabbitMqBroker {
+    /// Reads the server's version from its greeting, which lapin doesn't keep.
+    pub(crate) async fn version() -> String {
+        let url = Self::url();
+        let mut socket = TcpStream::connect(url.rsplit_once('@').unwrap().1).await.unwrap();
+        socket.write_all(b"AMQP\0\0\x09\x01").await.unwrap();
+        let mut head = [0; 3];
+        socket.read_exact(&mut head).await.unwrap();
+        let mut greeting = vec![0; socket.read_u32().await.unwrap() as usize];
+        socket.read_exact(&mut greeting).await.unwrap();
+        // The name of the property, its type, and four bytes with the length of its value.
+        String::from_utf8_lossy(&greeting)
+            .split_once("\x07versionS")
+            .unwrap()
+            .1
+            .chars()
+            .skip(4)
+            .take(3)
+            .collect()
+    }
+
     /// Opens a channel.
     pub(crate) async fn channel(&self) -> Channel {
         self.connection.create_channel().await.unwrap()
@@ -32,7 +56,10 @@ impl RabbitMqBroker {
             .unwrap();
         let durable = QueueDeclareOptions { durable: true, ..Default::default() };
         let mut table = FieldTable::default();
-        table.insert("x-queue-type".into(), AMQPValue::LongString("quorum".into()));
+        if arguments.iter().all(|(name, _)| *name != "x-queue-type") {
+            table.insert("x-queue-type".into(), AMQPValue::LongString("quorum".into()));
+            table.insert("x-delivery-limit".into(), AMQPValue::LongInt(i32::MAX));
+        }
         for (name, value) in arguments {
             table.insert((*name).into(), value.clone());
         }

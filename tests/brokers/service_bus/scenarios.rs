@@ -42,22 +42,24 @@ async fn two_instances_receive_each_key_in_order() {
             Envelope::stored(MessageId::new(), ordered.event_type.to_string(), 1, ordered.payload.clone());
         if number.is_multiple_of(12) { unordered } else { ordered }
     };
-    for client in [client(&text), client(&text).fold_keys(3)] {
-        let service = Service::default();
+    // The rounds share their tables, because a message whose settlement a stop has cut off is delivered again.
+    let service = Service::default();
+    for (first, client) in [(0, client(&text)), (120, client(&text).fold_keys(3))] {
+        let end = first + 120;
         let instances = [1, 2].map(|_| service.start(client.subscribe(SESSIONS).max_sessions(2)));
-        let events: Vec<_> = (0..120).map(event).collect();
+        let events: Vec<_> = (first..end).map(event).collect();
         publish(publication(client, SESSIONS), &events).await;
-        until("all are handled", async || service.numbers().len() >= events.len()).await;
+        until("all are handled", async || service.numbers().len() >= end as usize).await;
         for instance in instances {
             instance.stop().await;
         }
         for key in 1..12 {
-            assert!(
-                service.numbers().into_iter().filter(|number| number % 12 == key).eq((key..120).step_by(12))
-            );
-            assert_eq!(service.context(key).ordering_key(), events[key as usize].ordering_key.as_deref());
+            let handled: Vec<_> = service.numbers().into_iter().filter(|number| number % 12 == key).collect();
+            assert_eq!(handled, (key..end).step_by(12).collect::<Vec<_>>());
+            let stored = events[key as usize].ordering_key.as_deref();
+            assert_eq!(service.context(first + key).ordering_key(), stored);
         }
-        assert_eq!(service.context(0).ordering_key(), None);
+        assert_eq!(service.context(first).ordering_key(), None);
     }
 }
 

@@ -1,7 +1,7 @@
 //! Where requests may go. The filter is tested as a function; requests go only to the test's own servers.
 
 use super::{SECRET, Server, Table, local, proxies::tunnelling, status, stored, try_once};
-use outbox_core::Status;
+use outbox_core::{Status, testing::MemoryStore};
 use outbox_tests::receiving::numbered;
 use outbox_webhooks::{Webhooks, is_public};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
@@ -22,6 +22,42 @@ fn only_addresses_of_the_internet_are_public() {
             assert_eq!(is_public(address.parse().unwrap()), expected, "{address}");
         }
     }
+}
+
+/// `check_url` opens no connection, and resolves neither an IP address nor a name behind a proxy.
+#[tokio::test]
+async fn plain_http_is_only_for_private_addresses_that_are_allowed() {
+    async fn verdicts(webhooks: Webhooks<MemoryStore, Table>, hosts: &[&str]) -> Vec<&'static str> {
+        let (portal, mut verdicts) = (webhooks.portal().unwrap(), Vec::new());
+        for host in hosts {
+            verdicts.push(match portal.check_url(&format!("http://{host}/a")).await {
+                Ok(()) => "ok",
+                Err(error) if error.to_string().contains("https://") => "plain",
+                Err(_) => "private",
+            });
+        }
+        verdicts
+    }
+    let new = || Webhooks::new(stored(&[]), Table::default());
+    let hosts = ["1.1.1.1", "[::ffff:1.1.1.1]", "10.0.0.1"];
+    assert_eq!(verdicts(new(), &hosts).await, ["plain", "plain", "private"]);
+    assert_eq!(verdicts(new().allow(|_| true), &hosts).await, ["plain", "plain", "ok"]);
+    assert_eq!(verdicts(new().allow(|_| true).https_only(), &hosts).await, ["plain"; 3]);
+    assert_eq!(verdicts(new().allow_http(), &hosts).await, ["ok", "ok", "private"]);
+
+    let proxy = Server::start(|_, _| status(200)).await;
+    let proxied = || new().allow(|_| true).proxy(&format!("http://127.0.0.1:{}", proxy.port));
+    assert_eq!(verdicts(proxied(), &["customer.invalid", "10.0.0.1"]).await, ["plain", "ok"]);
+}
+
+#[tokio::test]
+async fn a_request_in_plain_http_to_a_name_does_not_reach_the_proxy() {
+    let (proxy, store) = (Server::start(|_, _| status(200)).await, stored(&[numbered(1)]));
+    let table = Table::default().with("a", "http://customer.invalid/a", &[SECRET]);
+    let rows =
+        try_once(&store, local(&store, table).proxy(&format!("http://127.0.0.1:{}", proxy.port))).await;
+    assert!(rows["a"].status == Status::Dead && proxy.of("a").is_empty(), "{rows:?}");
+    assert!(rows["a"].last_error.as_ref().unwrap().1.contains("`Webhooks::allow_http`"), "{rows:?}");
 }
 
 #[tokio::test]
@@ -52,6 +88,7 @@ async fn a_proxy_gets_the_requests_and_may_be_private() {
         &store,
         Webhooks::new(store.clone(), table)
             .events("orders.*")
+            .allow_http()
             .proxy(&format!("http://localhost:{}", proxy.port)),
     )
     .await;

@@ -34,7 +34,8 @@ async fn each_tenant_gets_only_its_own_rows(database: &TestDatabase) {
     let backfill = Backfill::new(bank::NAME, |row: &account::Model, events| {
         events.set_header("tenant", if row.id <= 12 { "acme" } else { "zeta" });
         bank::raise_found(row, events);
-    });
+    })
+    .deliver_to([outbox_webhooks::FAN_OUT]);
     let options = bank::options().backfill(backfill.clone()).router_with(|router, store| {
         Webhooks::new(store, tenants).events("bank.*").allow(|address| address.is_loopback()).add_to(router)
     });

@@ -196,7 +196,7 @@ async fn logins_in_urls_become_headers_and_https_goes_through_a_tunnel() {
     let (proxy, store) = (Server::start(|_, _| status(200)).await, stored(&[numbered(1)]));
     let table = Table::default().with("a", "http://ann:p%40ss@customer.invalid:81/a?b#c", &[SECRET]);
     let address = format!("http://ben:secret@127.0.0.1:{}", proxy.port);
-    try_once(&store, local(&store, table).proxy(&address)).await;
+    try_once(&store, local(&store, table).allow_http().proxy(&address)).await;
     let headers = &proxy.of("a")[0].headers;
     let headers =
         ["host", "authorization", "proxy-authorization"].map(|name| headers[name].to_str().unwrap());

@@ -3,7 +3,7 @@
 use super::{Server, local, relay, status, stored, try_once};
 use outbox_core::{
     OutboxOperator, Status,
-    operate::{Erase, HeaderFilter, ListFilter, ListRequest, Pause},
+    operate::{Erase, HeaderFilter, ListFilter, ListRequest, OperateError, Pause},
     spi::MAX_HEADERS_BYTES,
 };
 use outbox_seaorm::SeaOrmStore;
@@ -47,11 +47,14 @@ async fn the_filters_for_a_customer_cover_its_waiting_requests(database: &TestDa
     let ended = "outbox WHERE status = 'dispatched' OR error_class = 'paused'";
     until("both requests have a result", async || database.count(ended).await == 4).await;
     assert_eq!(server.numbers("a"), [2]);
+    let erased = store.erase(&Erase::new("crm/customer", "acme")).await;
+    let Err(OperateError::Incomplete(report)) = erased else { panic!("{erased:?}") };
+    assert_eq!((report.events, report.left[0].event.as_deref()), (1, Some("outbox.webhook.v1")));
     store.resume(&pause).await.unwrap();
     until("the paused request is sent", async || server.numbers("a") == [2, 1]).await;
     running.stop().await;
 
-    assert_eq!(store.erase(&Erase::new("crm/customer", "acme")).await.unwrap().events, 2);
+    assert_eq!(store.erase(&Erase::by_header("tenant", "acme")).await.unwrap().events, 1);
     assert_eq!(database.count("outbox").await, 2);
 }
 

@@ -8,6 +8,7 @@ mod connections;
 mod example;
 mod filters;
 mod lookups;
+mod owners;
 mod proxies;
 mod repairs;
 mod settings;

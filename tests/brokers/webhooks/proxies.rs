@@ -43,7 +43,7 @@ pub(super) async fn tunnelling(server: SocketAddr) -> String {
 async fn send(scheme: &str, proxy: &str) -> (String, usize) {
     let table = Table::default().with("a", &format!("{scheme}://customer.invalid/a"), &[SECRET]);
     let store = stored(&[numbered(1)]);
-    let rows = try_once(&store, local(&store, table.clone()).proxy(proxy)).await;
+    let rows = try_once(&store, local(&store, table.clone()).allow_http().proxy(proxy)).await;
     (rows["a"].last_error.clone().unwrap().1, table.attempts().len())
 }
 

@@ -4,12 +4,12 @@ use super::{SECRET, Server, Table, local, relay, status, stored, try_once};
 use chrono::{DateTime, TimeDelta, Utc};
 use outbox_core::{
     OutboxOperator, Status,
-    operate::{CatchUp, HeaderFilter, ListRequest, StateFilter},
+    operate::{HeaderFilter, ListRequest, StateFilter},
 };
 use outbox_seaorm::SeaOrmStore;
 use outbox_tests::{
-    database::TestDatabase, for_each_database, receiving::numbered, running::Running, subject::append,
-    wait::until,
+    conformance::repeating, database::TestDatabase, for_each_database, receiving::numbered, running::Running,
+    subject::append, wait::until,
 };
 use outbox_webhooks::{FAN_OUT, Requests};
 use sea_orm::ConnectionTrait;
@@ -84,7 +84,8 @@ async fn a_replay_and_a_catch_up_start_the_time_until_a_request_is_given_up_anew
     raise(database, 0..1).await;
     let passes = relay();
     until("it has failed", || async { passes.pass().await.is_ok() && !server.of("ill").is_empty() }).await;
-    let old = r#"UPDATE outbox SET created_at = '2020-01-01 00:00:00', headers = '{"webhook-endpoint":"ill","webhook-id":"a","webhook-since":"0"}'
+    let old = r#"UPDATE outbox SET created_at = '2020-01-01 00:00:00', headers = '{"webhook-endpoint":"ill","webhook-since":"0",
+        "webhook-id":"019ad4f0-0000-7000-8000-000000000000","webhook-event":"orders.order-numbered.v1"}'
         WHERE event_type = 'outbox.webhook'"#;
     let is_sqlite = database.db.get_database_backend() == sea_orm::DbBackend::Sqlite;
     database
@@ -125,7 +126,7 @@ async fn a_catch_up_of_the_publication_gives_a_new_endpoint_the_past_events_of_i
     until("both are sent", || async { server.of("old").len() == 2 }).await;
     table.with("new", &server.url("new"), &[SECRET]);
     let (header, mut request) =
-        (HeaderFilter::new("tenant", "acme"), CatchUp::new(FAN_OUT, DateTime::UNIX_EPOCH));
+        (HeaderFilter::new("tenant", "acme"), repeating(FAN_OUT, DateTime::UNIX_EPOCH));
     request.header = Some(&header);
     assert_eq!(store.catch_up(&request, "ann", None).await.unwrap().events, 1);
     until("one is sent again", || async { server.of("new").len() + server.of("old").len() == 4 }).await;

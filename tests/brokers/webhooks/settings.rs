@@ -1,15 +1,27 @@
 //! What a customer can set for an endpoint, and what the application can show them.
 
 use super::{SECRET, Server, Table, local, relay, status, stored, try_once};
-use outbox_core::{Status, testing::MemoryStore};
+use outbox_contracts::{AsyncApi, Broker};
+use outbox_core::{
+    OutboxEvent, Router, RouterBuilder, Status,
+    consume::LocalPublisher,
+    publish::Publication,
+    testing::{MemoryBroker, MemoryStore},
+};
 use outbox_seaorm::SeaOrmStore;
 use outbox_tests::{
-    database::TestDatabase, events::placed_many, for_each_database, log::Log, receiving::numbered,
-    running::Running, subject::append, wait::until,
+    database::TestDatabase,
+    events::{OrderPlaced, placed_many},
+    for_each_database,
+    log::Log,
+    receiving::numbered,
+    running::Running,
+    subject::append,
+    wait::until,
 };
 use outbox_webhooks::{Endpoint, Webhooks};
 use serde_json::json;
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 const LOGIN: &str = "Bearer {a}; \"b\", %0d%0a";
 
@@ -140,10 +152,10 @@ async fn a_url_is_checked_when_it_is_entered_and_again_before_each_request() {
     let (server, store) = (Server::start(|_, _| status(200)).await, stored(&[numbered(1)]));
     let strict = Webhooks::new(store.clone(), Table::default()).https_only().portal().unwrap();
     for (url, expected) in [
-        ("https://localhost/QUJD", "isn't public"),
+        ("https://127.0.0.1/QUJD", "isn't public"),
         ("https://0x7f.1/QUJD", "isn't public"),
         ("https://[::1]/QUJD", "isn't public"),
-        ("http://localhost/QUJD", "begin its URL with https://"),
+        ("http://127.0.0.1/QUJD", "begin its URL with https://"),
         ("localhost/QUJD", "is invalid"),
         ("https://local\nhost/QUJD", "a line break"),
         ("https://localhost:0/QUJD", "port is 0"),
@@ -154,7 +166,27 @@ async fn a_url_is_checked_when_it_is_entered_and_again_before_each_request() {
     }
     let webhooks = || local(&store, server.table(&["a"]));
     assert_eq!(webhooks().portal().unwrap().check_url(&server.url("a")).await, Ok(()));
-    assert_eq!(webhooks().https_only().portal().unwrap().check_url(" https://localhost/a\n").await, Ok(()));
+    assert_eq!(webhooks().https_only().portal().unwrap().check_url(" https://127.0.0.1/a\n").await, Ok(()));
     let rows = try_once(&store, webhooks().https_only()).await;
     assert!(rows["a"].status == Status::Dead && server.of("a").is_empty(), "{rows:?}");
+}
+
+#[test]
+fn an_asyncapi_document_leaves_out_webhooks_and_local_copies() {
+    let store = stored(&[]);
+    let document = |router: RouterBuilder| {
+        let orders = Publication::new("broker.orders", MemoryBroker::default());
+        let router = router.publish(orders.event::<OrderPlaced>().to("orders")).build().unwrap();
+        let document = AsyncApi::new("Shop", Broker::Nats, "nats.example.com:4222");
+        document.publishes(&router).receives("returns", &router).to_json()
+    };
+    let plain = document(Router::builder());
+    assert_eq!(plain["channels"]["orders"]["address"], "orders");
+    let webhooks = Webhooks::new(store.clone(), Table::default()).events(OrderPlaced::EVENT_TYPE);
+    let copies =
+        Publication::new("local.copies", Arc::new(LocalPublisher::new(store))).event::<OrderPlaced>();
+    for router in [webhooks.add_to(Router::builder()).unwrap(), Router::builder().publish(copies)] {
+        let document = document(router);
+        assert!(document == plain, "{:#}", document["channels"]);
+    }
 }

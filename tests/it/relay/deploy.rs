@@ -1,16 +1,19 @@
 use super::builds::{Behaviour, Log, run, steps, steps_v2};
 use outbox_core::{
-    HandlerError, OutboxStore, Relay, RelayConfig, Router, RouterBuilder, State, Status, testing::MemoryStore,
+    Envelope, EventSet, HandlerError, OutboxStore, Relay, RelayConfig, Router, RouterBuilder, State, Status,
+    testing::{MemoryStore, TestRelay},
 };
+use outbox_seaorm::{HandlerPool, Tx};
 use outbox_tests::{
     database::TestDatabase,
-    events::{OrderPlaced, placed_many},
+    events::{OrderPlaced, OrderShipped, placed, placed_many},
     for_each_database,
     interposed::{Asked, Interposed},
     running::{Running, fast},
     subject::{Sql, Subject},
     wait::until,
 };
+use sea_orm::ConnectionTrait;
 use std::{
     future::pending,
     sync::{
@@ -25,6 +28,7 @@ for_each_database! {
     a_handler_that_a_deploy_adds_misses_no_event,
     relays_with_different_handlers_hand_events_over_to_each_other,
     a_handler_gets_a_new_version_once_it_reads_it,
+    a_transaction_commits_no_added_event_after_a_later_one_despite_a_crash,
 }
 
 /// Calls of the handlers "mail.confirm" and "search.index".
@@ -213,4 +217,38 @@ async fn events_wait_for_the_handlers_of_another_program() {
     second.stop().await;
     web.stop().await;
     assert_eq!(calls.counts(), [5, 5]);
+}
+
+async fn a_transaction_commits_no_added_event_after_a_later_one_despite_a_crash(database: &TestDatabase) {
+    #[derive(EventSet)]
+    enum Either {
+        Placed(OrderPlaced),
+        Shipped(OrderShipped),
+    }
+    async fn book(event: Either, tx: Tx) -> Result<(), HandlerError> {
+        let number = match event {
+            Either::Placed(order) => order.order_id.to_string(),
+            Either::Shipped(order) => order.carrier,
+        };
+        tx.begin().await?.execute_unprepared(&format!("INSERT INTO booked VALUES ({number})")).await?;
+        Ok(())
+    }
+    database.db.execute_unprepared("CREATE TABLE booked (number INT)").await.unwrap();
+    let (subject, config) = (Sql::new(database), RelayConfig { program: "shop".to_owned(), ..fast() });
+    let shipped = |carrier: &str| Envelope::new(&OrderShipped { carrier: carrier.to_owned() }).unwrap();
+    subject.append(&[shipped("1"), placed(2)].map(|event| event.with_ordering_key("order"))).await;
+    let router = || Router::builder().state(HandlerPool::new(database.db.clone()));
+    let old = router().ignore::<OrderShipped>();
+    let old = old.on("ledger.book", |order: OrderPlaced, tx: Tx| book(Either::Placed(order), tx));
+    let store = Interposed::without_answers(subject.store().clone(), |asked| matches!(asked, Asked::Mark(_)));
+    let old = Relay::new(store, old.build().unwrap()).with_config(config.clone());
+    tokio::select! {
+        ended = old.pass() => unreachable!("its marks get no response: {ended:?}"),
+        () = until("the second event is booked", async || database.count("booked").await == 1) => {}
+    }
+
+    subject.append(&[shipped("3").with_ordering_key("order")]).await;
+    let new = router().on_set("ledger.book", book).build().unwrap();
+    TestRelay::new(subject.store().clone(), new).with_config(config).drain().await.assert_all_dispatched();
+    assert_eq!((database.count("booked").await, database.count("booked WHERE number > 1").await), (2, 2));
 }

@@ -263,5 +263,6 @@ async fn idle_handlers_with_a_rate_share_their_claims() {
         assert_eq!(calls.load(SeqCst), handlers);
         relay.stop().await;
     }
-    assert!(counts[1] <= counts[0] * 11 / 10, "{counts:?}");
+    // With many queues, a check precedes each of the three polls that a relay sends seven times a minute.
+    assert!(counts[1] <= counts[0] * 11 / 10 + 3 * 7, "{counts:?}");
 }

@@ -114,6 +114,9 @@ async fn the_registry_is_read_again_only_after_a_change(database: &TestDatabase)
     assert!(is_full_read().await, "a stop records when the handlers last ran");
     first.shutdown().await.unwrap();
     assert!(is_full_read().await);
+    for id in other.control(None).await.unwrap().handlers_only_in("shop") {
+        other.retire(id, None, "ann").await.unwrap();
+    }
     assert!(other.forget_program("shop").await.unwrap());
     assert!(is_full_read().await);
     assert!(!is_full_read().await);

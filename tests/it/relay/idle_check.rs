@@ -249,3 +249,26 @@ async fn a_check_that_gets_no_answer_is_reported() {
     assert_eq!(health.status(), HealthStatus::Working);
     running.stop().await;
 }
+
+#[outbox_tests::test(start_paused = true)]
+async fn an_idle_relay_with_many_queues_polls_only_one_and_finds_the_rows_of_all() {
+    let (store, handled) = (MemoryStore::default(), Arc::<Mutex<usize>>::default());
+    let mut router = Router::builder();
+    for number in 0..40 {
+        let handled = handled.clone();
+        router = router.on(&format!("idle.note-{number}"), move |_: OrderPlaced| {
+            *handled.lock().unwrap() += 1;
+            std::future::ready(Ok::<_, HandlerError>(()))
+        });
+    }
+    let interposed = Interposed::new(store.clone(), |_| None);
+    let running = Running::start(Relay::new(interposed.clone(), router.independent("*").build().unwrap()));
+    sleep(15 * SECOND).await;
+    interposed.take_max_routes();
+    sleep(60 * SECOND).await;
+    assert_eq!(interposed.take_max_routes(), 1);
+    store.append_envelopes(&[placed(1)]).unwrap();
+    sleep(3 * SECOND).await;
+    assert_eq!(*handled.lock().unwrap(), 40);
+    running.stop().await;
+}

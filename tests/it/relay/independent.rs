@@ -2,11 +2,12 @@ use super::builds::{Behaviour, Log, Step, relay, run, steps};
 use chrono::DateTime;
 use outbox_core::{
     HandlerError, OutboxOperator, Router, Status,
-    operate::{CatchUp, HandlerSignals, Pause},
+    operate::{HandlerSignals, Pause},
     testing::{FaultPoint, MemoryStore, Stored, TestRelay},
 };
 use outbox_seaorm::{HandlerPool, Tx};
 use outbox_tests::{
+    conformance::repeating,
     database::TestDatabase,
     events::CodeRequested,
     for_each_database,
@@ -77,7 +78,7 @@ async fn a_new_handler_catches_up_while_events_keep_coming(database: &TestDataba
     until("the mails are sent", async || log.count("mail.send") == 1_200).await;
     old.stop().await;
     let new = run(subject.store(), "shop", log.router(&["mail.send", "search.index"])).await;
-    let request = CatchUp::new("search.index", DateTime::UNIX_EPOCH);
+    let request = repeating("search.index", DateTime::UNIX_EPOCH);
     let saves = async {
         for first in (1_200..1_400).step_by(10) {
             subject.append(&steps(first..first + 10, 40)).await;

@@ -105,3 +105,6 @@ mod steady_load;
 
 /// Events on a cron schedule.
 mod recurring;
+
+/// What a schedule does with the occurrences of an outage.
+mod missed_occurrences;

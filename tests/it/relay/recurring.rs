@@ -5,7 +5,7 @@ use outbox_core::{
     publish::Publication,
     testing::{MemoryBroker, MemoryStore, TestRelay},
 };
-use outbox_seaorm::{SeaOrmStore, start_with};
+use outbox_seaorm::{SeaOrmStore, StartOptions, start_with};
 use outbox_tests::{
     command::outbox,
     database::{Backend, TestDatabase},
@@ -25,7 +25,11 @@ use std::{
 };
 use tokio::time::sleep;
 
-for_each_database!(the_next_occurrence_is_listed_as_a_scheduled_event, doctor_reports_an_undeclared_schedule);
+for_each_database!(
+    the_next_occurrence_is_listed_as_a_scheduled_event,
+    doctor_reports_an_undeclared_schedule,
+    doctor_reports_occurrences_beyond_the_limit
+);
 for_each_server!(three_processes_store_each_occurrence_once_through_kills_and_changes_of_the_time_zone);
 
 macro_rules! on_sql {
@@ -43,6 +47,8 @@ on_sql! {
     a_corrected_function_replaces_the_stored_payload_but_revives_no_skipped_one,
     after_downtime_the_newest_occurrence_runs_if_the_stored_one_has_expired,
     without_overlap_one_occurrence_is_unfinished_and_a_dead_letter_ends_nothing,
+    missed_occurrences_are_made_up_one_after_the_other,
+    nothing_is_made_up_during_a_pause_or_after_a_skip,
 }
 
 async fn doctor_reports_an_undeclared_schedule(database: &TestDatabase) {
@@ -63,16 +69,21 @@ async fn doctor_reports_an_undeclared_schedule(database: &TestDatabase) {
     assert!(!is_reported().await);
 }
 
-fn note(at: DateTime<FixedOffset>) -> NoteTaken {
+async fn doctor_reports_occurrences_beyond_the_limit(database: &TestDatabase) {
+    let store = SeaOrmStore::new(database.db.clone());
+    schedules::only_the_newest_hundred_are_made_up_and_the_doctor_reports_the_others(&store).await;
+}
+
+pub(super) fn note(at: DateTime<FixedOffset>) -> NoteTaken {
     NoteTaken { text: at.to_rfc3339() }
 }
 
 /// The occurrences that a handler has received.
 #[derive(Clone, Default)]
-struct Received(Arc<Mutex<Vec<DateTime<Utc>>>>);
+pub(super) struct Received(Arc<Mutex<Vec<DateTime<Utc>>>>);
 
 impl Received {
-    fn router(&self, expression: &str, zone: &str) -> RouterBuilder {
+    pub(super) fn router(&self, expression: &str, zone: &str) -> RouterBuilder {
         let received = self.0.clone();
         Router::builder().recurring(NAME, expression, zone, note).on(
             "reports.send",
@@ -83,7 +94,7 @@ impl Received {
         )
     }
 
-    fn take(&self) -> Vec<DateTime<Utc>> {
+    pub(super) fn take(&self) -> Vec<DateTime<Utc>> {
         let mut times = std::mem::take(&mut *self.0.lock().unwrap());
         times.sort();
         times
@@ -91,7 +102,7 @@ impl Received {
 }
 
 /// An expression that fires once a day, half a day from now in UTC.
-fn daily() -> String {
+pub(super) fn daily() -> String {
     (Utc::now() + TimeDelta::hours(12)).format("0 %H * * *").to_string()
 }
 
@@ -179,6 +190,21 @@ async fn without_overlap_slow_runs_follow_each_other_in_three_relays() {
     assert!(gaps.len() >= 8 && gaps.iter().all(|gap| (25..=36).contains(gap)), "{gaps:?}");
 }
 
+#[outbox_tests::test]
+async fn an_expression_that_other_schedulers_read_differently_is_a_risk() {
+    let db = sea_orm::Database::connect("sqlite::memory:").await.unwrap();
+    let options = |expression: &'static str| {
+        let schedule = move |router: RouterBuilder| router.recurring(NAME, expression, "UTC", note);
+        StartOptions::new().router(|router| schedule(router.discover_only([""; 0])))
+    };
+    for (expression, spelling) in [("0 0 9 1-7 * MON", "MON#1"), ("0 0 9 ? * 2-6", "MON-FRI")] {
+        let error = options(expression).start(&db).await.unwrap_err().to_string();
+        assert!(error.contains("cron-ambiguous:reports.regular") && error.contains(spelling), "{error}");
+        options(expression).accept_risk("cron-ambiguous:reports.regular").test_relay(&db).await.unwrap();
+    }
+    options("0 9 * * 1-5").test_relay(&db).await.unwrap();
+}
+
 #[outbox_tests::test(start_paused = true)]
 async fn restarts_skip_and_repeat_nothing_with_a_retention_of_zero() {
     let store = MemoryStore::default();
@@ -205,10 +231,10 @@ async fn restarts_skip_and_repeat_nothing_with_a_retention_of_zero() {
 }
 
 #[outbox_tests::test(start_paused = true)]
-async fn a_test_advances_the_clock_and_downtime_causes_no_flood() {
+async fn a_drain_makes_up_for_the_newest_hundred_occurrences_that_a_test_has_skipped_over() {
     let received = Received::default();
     let mut relay = TestRelay::new(MemoryStore::default(), received.router(&daily(), "UTC").build().unwrap());
-    for (days, occurrences) in [(0, 0), (1, 1), (30, 1), (0, 0), (1, 1)] {
+    for (days, occurrences) in [(0, 0), (1, 1), (3, 3), (0, 0), (101, 101), (150, 101), (1, 1)] {
         relay.advance(Duration::from_hours(24 * days));
         relay.drain().await.assert_all_dispatched();
         assert_eq!(received.take().len(), occurrences, "after {days} days");

@@ -28,7 +28,8 @@ for_each_database! {
     a_relay_that_was_idle_begins_with_one_batch,
     a_backlog_takes_a_claim_and_a_mark_for_each_batch,
     ordered_claims_grow_while_handlers_are_faster,
-    an_ordered_claim_takes_half_of_what_a_relay_holds on [postgres, mysql], // Claims don't grow on SQLite.
+    an_ordered_claim_takes_half_of_what_a_relay_holds on [postgres, mysql], // A relay holds fewer rows of SQLite.
+    a_large_claim_does_not_lengthen_the_transactions_of_one_writer on [sqlite],
     a_large_ordered_claim_leaves_keys_for_the_next_one on [postgres], // It needs the function `outbox_claim`.
 }
 
@@ -146,11 +147,8 @@ async fn ordered_claims_grow_while_handlers_are_faster(database: &TestDatabase) 
     dispatched(database, 500).await;
     running.stop().await;
     let claims = claims.load(SeqCst);
-    if database.backend == Backend::Sqlite {
-        assert!(claims >= 50, "{claims} claims");
-    } else {
-        assert!((4..50).contains(&claims), "{claims} claims");
-    }
+    let fewest = if database.backend == Backend::Sqlite { 10 } else { 4 };
+    assert!((fewest..50).contains(&claims), "{claims} claims");
     assert_eq!(database.count("outbox WHERE claims = 1").await, 500);
 }
 
@@ -170,6 +168,22 @@ async fn an_ordered_claim_takes_half_of_what_a_relay_holds(database: &TestDataba
     dispatched(database, 1_000).await;
     running.stop().await;
     assert!(largest.load(SeqCst) <= 10 * BATCH as usize, "{largest:?} rows");
+}
+
+async fn a_large_claim_does_not_lengthen_the_transactions_of_one_writer(database: &TestDatabase) {
+    Sql::new(database).append(&placed_many(300)).await;
+    let largest = Arc::new(AtomicUsize::new(0));
+    let seen = largest.clone();
+    let write = move |batch: Batch<OrderPlaced>, _: outbox_seaorm::Tx| {
+        seen.fetch_max(batch.events().count(), SeqCst);
+        async { Ok::<(), HandlerError>(()) }
+    };
+    let store = SeaOrmStore::new(database.db.clone());
+    let router = Router::builder().state(store.handler_pool()).on_batch("tests.write", 100, write);
+    let running = Running::start(Relay::new(store, router.build().unwrap()).with_config(config()));
+    dispatched(database, 300).await;
+    running.stop().await;
+    assert_eq!(largest.load(SeqCst), BATCH as usize);
 }
 
 async fn a_large_ordered_claim_leaves_keys_for_the_next_one(database: &TestDatabase) {

@@ -4,7 +4,7 @@ use outbox_seaorm::{
     saving::save_all,
 };
 use outbox_tests::{
-    database::{TestDatabase, connect},
+    database::{Backend, TestDatabase, connect},
     entities::{FullOrder, Note, Order, Ticket, notes, orders, tickets},
     events::{CustomerMoved, NoteTaken, OrderPlaced, OrderShipped},
     for_each_database,
@@ -341,8 +341,9 @@ async fn a_save_on_an_executor_wakes_the_relay(database: &TestDatabase) {
     assert_wakes_relay(database, async {
         let mut order = Order::place("A-1");
         order.save(&executor).await.unwrap();
-        // The executor might be a transaction, so the next save checks whether this one was committed.
-        assert!(matches!(order.last_save(), LastSave::Joined { ids, .. } if ids.len() == 1));
+        // On MySQL, the executor might be a transaction, so the next save checks whether this one was committed.
+        let is_checked = matches!(order.last_save(), LastSave::Joined { ids, .. } if ids.len() == 1);
+        assert_eq!(is_checked, database.backend == Backend::MySql);
         order.status = Set("again".into());
         order.save(&database.db).await.unwrap();
         assert!(matches!(order.last_save(), LastSave::Settled));

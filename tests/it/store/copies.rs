@@ -1,10 +1,10 @@
 use outbox_core::{
     ErrorClass, OutboxOperator, OutboxStore, RowId,
-    operate::{CatchUp, Progress},
+    operate::Progress,
     spi::{AttemptOutcome, FailedAttempt, Transition},
 };
 use outbox_tests::{
-    conformance::{BESIDE, at, mark, request, run_program},
+    conformance::{BESIDE, at, mark, repeating, request, run_program},
     database::TestDatabase,
     events::placed,
     for_each_database,
@@ -76,7 +76,7 @@ async fn a_hand_over_copies_each_column_that_is_not_left_out(database: &TestData
     let subject = Sql::new(database);
     run_program(subject.store(), "shop", HANDLER).await;
     // A catch-up opens the handler's queue.
-    subject.store().catch_up(&CatchUp::new(HANDLER, at(0).unwrap()), "ann", None).await.unwrap();
+    subject.store().catch_up(&repeating(HANDLER, at(0).unwrap()), "ann", None).await.unwrap();
 
     let hand_over =
         Transition::HandOver { handlers: vec![HANDLER.to_owned()], then: Box::new(Transition::Dispatched) };

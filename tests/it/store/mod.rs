@@ -9,6 +9,9 @@ mod model;
 /// Costs of claims, signals and lists, which must not grow with other rows.
 mod cost;
 
+/// Statements and locks of replays, skips and retries of many rows.
+mod repairs;
+
 /// Query plans of all statements with outdated statistics.
 mod plans;
 

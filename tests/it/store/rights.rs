@@ -4,13 +4,13 @@ use outbox_core::{
     RowId, StoreError, StoreErrorKind,
     consume::{InboundStore, PositionChange, Positions},
     operate::{
-        BlockedKey, CatchUp, CatchUpReport, Effect, Erase, EraseReport, ListPage, ListRequest, OperateError,
-        Pause, PublishAgain, Purge, PurgeReport, PurgeTarget, RowDetails, Signals,
+        BlockedKey, CatchUp, CatchUpReport, Effect, Erase, EraseReport, ListPage, ListRequest, ListedRow,
+        OperateError, Pause, PublishAgain, Purge, PurgeReport, PurgeTarget, Repair, RowDetails, Signals,
     },
     spi::{
         Announcement, Canceller, ClaimRequest, Claimed, Control, EffectChange, Mark, MarkReport, Origin,
         OutboxName, PermitRequest, Permits, Recovery, RegistryUpdate, Renewal, RenewalReport, RetryFailing,
-        RetryReport, ScheduleAdvance, ScheduleCursors, States, catch_up::Step,
+        RetryReport, ScheduleAdvance, ScheduleCursors, States, catch_up::Step, delivery::Table,
     },
     testing::{HistoryEntry, Inspect},
 };
@@ -26,7 +26,7 @@ use outbox_tests::{
 };
 use sea_orm::{ConnectionTrait, DatabaseConnection, Set, TransactionTrait};
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering::SeqCst},
@@ -99,10 +99,12 @@ with_role! {
     relay: control(now: Option<Time>) -> Result<Control, StoreError>;
     relay: update_registry(update: &RegistryUpdate<'_>) -> Result<u64, StoreError>;
     relay: open_queue_keys(keys: &BTreeSet<String>) -> Result<BTreeSet<String>, StoreError>;
+    relay: next_handled(handler: &str, rows: &[(String, RowId)]) -> Result<BTreeMap<RowId, RowId>, StoreError>;
     relay: take_permits(request: &PermitRequest<'_>) -> Result<Permits, StoreError>;
     relay: schedule_cursors() -> Result<ScheduleCursors, StoreError>;
     relay: advance_schedule(advance: &ScheduleAdvance<'_>) -> Result<bool, StoreError>;
     relay: catch_up_step(step: &mut Step) -> Result<(), StoreError>;
+    relay: clock() -> Result<Time, StoreError>;
     relay: change_effect(change: &EffectChange<'_>) -> Result<Option<Effect>, StoreError>;
     relay: correct_due_times(now: Option<Time>) -> Result<u64, StoreError>;
     relay: unfinished_events() -> Result<BTreeSet<EventName>, StoreError>;
@@ -112,21 +114,23 @@ with_role! {
 
 with_role! {
     OutboxOperator {}
-    operator: replay(id: RowId, by: &str, reason: Option<&str>) -> Result<RowId, OperateError>;
+    operator: repair_batch(repair: Repair<'_>, ids: &[RowId], now: Option<Time>) -> Result<Vec<Result<RowId, OperateError>>, StoreError>;
     operator: process_again(id: RowId, by: &str, reason: Option<&str>) -> Result<RowId, OperateError>;
     operator: publish_again(request: &PublishAgain<'_>, by: &str, reason: Option<&str>) -> Result<u64, OperateError>;
     operator: catch_up(request: &CatchUp<'_>, by: &str, reason: Option<&str>) -> Result<CatchUpReport, OperateError>;
     operator: erase(request: &Erase<'_>) -> Result<EraseReport, OperateError>;
     operator: erase_messages(request: &Erase<'_>, messages: &[MessageId]) -> Result<u64, StoreError>;
+    operator: received_events() -> Result<Option<Box<dyn OutboxOperator>>, StoreError>;
     operator: retire(handler: &str, event: Option<&str>, by: &str) -> Result<u64, OperateError>;
-    operator: skip_at(id: RowId, by: &str, reason: Option<&str>, now: Option<Time>) -> Result<(), OperateError>;
-    operator: retry_now_at(id: RowId, now: Option<Time>) -> Result<(), OperateError>;
     operator: release_at(id: RowId, now: Option<Time>) -> Result<(), OperateError>;
     operator: pause(pause: &Pause, by: &str, reason: Option<&str>) -> Result<(), OperateError>;
     operator: resume(pause: &Pause) -> Result<bool, OperateError>;
     viewer: blocked_keys_at(limit: u32, now: Option<Time>) -> Result<Vec<BlockedKey>, StoreError>;
     viewer: signals_at(now: Option<Time>) -> Result<Signals, StoreError>;
     viewer: list(request: &ListRequest<'_>) -> Result<ListPage, StoreError>;
+    viewer: candidates(request: &ListRequest<'_>) -> Result<Vec<RowId>, StoreError>;
+    viewer: list_among(request: &ListRequest<'_>, ids: &[RowId]) -> Result<ListPage, StoreError>;
+    viewer: effects_of(rows: &[ListedRow]) -> Result<Vec<Vec<Effect>>, OperateError>;
     viewer: show(id: RowId, contents: bool) -> Result<RowDetails, OperateError>;
 }
 
@@ -136,6 +140,8 @@ with_role! {
             self.relay.keep_records();
         }
     }
+    relay: position_names() -> Result<Vec<String>, StoreError>;
+    relay: has_purged() -> Result<bool, StoreError>;
     relay: max_payload_bytes() -> Result<usize, StoreError>;
     relay: unfinished_of(stored: &EventName, limit: u32) -> Result<u32, StoreError>;
     relay: store_received(subscription: &str, events: &[Envelope], positions: &PositionChange) -> Result<Option<u64>, StoreError>;
@@ -147,6 +153,7 @@ with_role! {
     Inspect {}
     viewer: all_rows() -> Result<Vec<OutboxRow>, StoreError>;
     viewer: all_deliveries() -> Result<Vec<OutboxRow>, StoreError>;
+    viewer: waiting_rows(table: Table, after: Time, limit: u32) -> Result<Vec<OutboxRow>, StoreError>;
 }
 
 struct LeastRights {

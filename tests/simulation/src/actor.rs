@@ -11,11 +11,14 @@ use crate::{
     transaction::Tx,
 };
 use outbox_core::{
-    HandlerError, MessageContext,
+    HandlerError, MessageContext, Step,
     publish::{DestinationProblem, Outgoing, PUBLISH_TIMEOUT, PublishError, Publisher},
 };
-use std::{future::pending, sync::Arc};
+use std::{future::pending, sync::Arc, time::Duration};
 use tokio::time::sleep;
+
+/// The settling time of steps. With the handlers' timeout, it is longer than a call can outlive its lease.
+const SETTLING_TIME: Duration = Duration::from_secs(30);
 
 /// A handler in one process.
 pub(crate) struct Actor<D> {
@@ -36,6 +39,37 @@ impl<D: Database> Actor<D> {
     }
 
     pub(crate) async fn handle(self, messages: Vec<MessageContext>) -> Result<(), HandlerError> {
+        result(self.call(messages).await)
+    }
+
+    /// The errors of calls without an effect say so.
+    pub(crate) async fn handle_once(self, cx: MessageContext) -> Result<(), HandlerError> {
+        result(self.call(vec![cx]).await).map_err(HandlerError::not_sent)
+    }
+
+    /// A transient error doesn't say that its call had no effect, so the step has to ask.
+    pub(crate) async fn handle_step(self, step: Step, cx: MessageContext) -> Result<(), HandlerError> {
+        let event = events::number(cx.payload());
+        let call = async |_| match self.call(vec![cx]).await {
+            outcome @ Outcome::Transient => result(outcome),
+            outcome => result(outcome).map_err(HandlerError::not_sent),
+        };
+        let ask = async |_| {
+            let found = self.has_had_effect(event).then_some(());
+            self.stage.travel().await;
+            Ok::<_, HandlerError>(found)
+        };
+        step.once(call).or_ask(ask).settling_time(SETTLING_TIME).await?;
+        self.stage.record(Entry::Committed(self.store.process, self.handler, event));
+        Ok(())
+    }
+
+    fn has_had_effect(&self, event: usize) -> bool {
+        let own = (self.store.tables.side, self.handler, event);
+        self.stage.state().history.iter().any(|(_, entry)| entry.effect() == Some(own))
+    }
+
+    async fn call(&self, messages: Vec<MessageContext>) -> Outcome {
         let (events, outcome) = self.begin_with(&messages);
         if let Outcome::OutlivesLease(beyond) = outcome {
             let (stage, process, handler) = (self.stage.clone(), self.store.process, self.handler);
@@ -47,7 +81,7 @@ impl<D: Database> Actor<D> {
             let effect = move || late.into_iter().for_each(|entry| stage.record(entry));
             stall(self.stage.clone(), process, messages, beyond, effect).await;
         }
-        result(self.end(&events, outcome).await)
+        self.end(&events, outcome).await
     }
 
     /// With `Tx`, it is the commit that can outlive the lease.

@@ -44,7 +44,7 @@ impl<D: Database> Tables<D> {
         let kept = rows.iter().filter(|row| has_had(row) && !stays(row));
         let events = kept.map(|row| (event(row), dead_letter(row))).collect();
         let began = stage.state().history.len();
-        stage.record(Entry::RepeatBegins(self.side, handler));
+        stage.record(Entry::RepeatBegins { side: self.side, handler, may_repeat: !step.job.skips_repeats });
         stage.state().catch_ups.insert(step.job.id.clone(), Promise { began, events });
     }
 
@@ -60,7 +60,13 @@ impl<D: Database> Tables<D> {
             let events = events.into_iter().filter(|(_, dead)| !dead.is_some_and(is_named));
             let (handler, events) =
                 (Handler::of(&step.job.handler), events.map(|(event, _)| event).collect());
-            stage.record(Entry::RepeatEnds { side: self.side, handler, began, events });
+            stage.record(Entry::RepeatEnds {
+                side: self.side,
+                handler,
+                began,
+                events,
+                may_repeat: !step.job.skips_repeats,
+            });
         }
         stage.travel().await;
         if let Some(older_than) = retention {

@@ -5,17 +5,14 @@ use crate::{
     events,
     history::{Entry, Process},
     scenario::{Fault, Handler, StoreCall},
-    tables::{Answer, Now, Operated, Tables},
+    tables::{Answer, Now, Tables},
 };
 use async_trait::async_trait;
 use chrono::{DateTime, Utc};
 use outbox_core::{
-    Envelope, EventName, HandlerError, MessageId, OutboxOperator, OutboxRow, OutboxStore, RowId, StoreError,
-    StoreErrorKind,
+    Envelope, EventName, HandlerError, MessageId, OutboxRow, OutboxStore, RowId, StoreError, StoreErrorKind,
     consume::{InboundStore, PositionChange, Positions},
-    operate::{
-        BlockedKey, Effect, Erase, ListPage, ListRequest, Pause, Purge, PurgeReport, RowDetails, Signals,
-    },
+    operate::{Effect, Purge, PurgeReport},
     spi::{
         Announcement, Canceller, ClaimRequest, Claimed, Control, EffectChange, HandledRow, Mark, MarkReport,
         Origin, OutboxName, PermitRequest, Permits, Recovery, RegistryUpdate, Renewal, RenewalReport,
@@ -23,7 +20,10 @@ use outbox_core::{
         delivery::split_queue_name,
     },
 };
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 use tokio::time::sleep;
 
 pub(crate) struct FaultyStore<D> {
@@ -322,8 +322,16 @@ impl<D: Database> OutboxStore for FaultyStore<D> {
         open
     }
 
+    async fn next_handled(&self, handler: &str, rows: &[(String, RowId)]) -> Answer<BTreeMap<RowId, RowId>> {
+        self.call(StoreCall::QueueKeys, self.tables.next_handled(handler, rows)).await
+    }
+
     async fn take_permits(&self, request: &PermitRequest<'_>) -> Answer<Permits> {
         self.call(StoreCall::Permits, self.tables.take_permits(request)).await
+    }
+
+    async fn clock(&self) -> Answer<DateTime<Utc>> {
+        self.tables.clock().await
     }
 
     async fn change_effect(&self, change: &EffectChange<'_>) -> Answer<Option<Effect>> {
@@ -429,63 +437,19 @@ impl<D: Database> InboundStore for FaultyStore<D> {
         self.tables.keep_records();
     }
 
+    async fn position_names(&self) -> Answer<Vec<String>> {
+        self.call(StoreCall::Other, self.tables.position_names()).await
+    }
+
+    async fn has_purged(&self) -> Answer<bool> {
+        self.call(StoreCall::Other, self.tables.has_purged()).await
+    }
+
     async fn max_payload_bytes(&self) -> Answer<usize> {
         self.tables.max_payload_bytes().await
     }
 
     async fn unfinished_of(&self, stored: &EventName, limit: u32) -> Answer<u32> {
         self.call(StoreCall::Other, self.tables.unfinished_of(stored, limit)).await
-    }
-}
-
-/// `StartOptions` needs it for monitors, which no seed runs.
-#[async_trait]
-impl<D: Database> OutboxOperator for FaultyStore<D> {
-    async fn replay(&self, id: RowId, by: &str, reason: Option<&str>) -> Operated<RowId> {
-        self.tables.replay(id, by, reason).await
-    }
-
-    async fn process_again(&self, id: RowId, by: &str, reason: Option<&str>) -> Operated<RowId> {
-        self.tables.process_again(id, by, reason).await
-    }
-
-    async fn erase_messages(&self, request: &Erase<'_>, messages: &[MessageId]) -> Answer<u64> {
-        self.tables.erase_messages(request, messages).await
-    }
-
-    async fn skip_at(&self, id: RowId, by: &str, reason: Option<&str>, now: Now) -> Operated<()> {
-        self.tables.skip_at(id, by, reason, now).await
-    }
-
-    async fn retry_now_at(&self, id: RowId, now: Now) -> Operated<()> {
-        self.tables.retry_now_at(id, now).await
-    }
-
-    async fn release_at(&self, id: RowId, now: Now) -> Operated<()> {
-        self.tables.release_at(id, now).await
-    }
-
-    async fn blocked_keys_at(&self, limit: u32, now: Now) -> Answer<Vec<BlockedKey>> {
-        self.tables.blocked_keys_at(limit, now).await
-    }
-
-    async fn signals_at(&self, now: Now) -> Answer<Signals> {
-        self.tables.signals_at(now).await
-    }
-
-    async fn list(&self, request: &ListRequest<'_>) -> Answer<ListPage> {
-        self.tables.list(request).await
-    }
-
-    async fn show(&self, id: RowId, contents: bool) -> Operated<RowDetails> {
-        self.tables.show(id, contents).await
-    }
-
-    async fn pause(&self, pause: &Pause, by: &str, reason: Option<&str>) -> Operated<()> {
-        self.tables.pause(pause, by, reason).await
-    }
-
-    async fn resume(&self, pause: &Pause) -> Operated<bool> {
-        self.tables.resume(pause).await
     }
 }

@@ -78,12 +78,21 @@ fn scenario() -> impl Strategy<Value = Scenario> {
 }
 
 fn assemble(
-    (steps, mut builds, settings, noise): (Vec<(Duration, Step)>, Vec<Build>, Settings, u64),
+    (steps, mut builds, mut settings, noise): (Vec<(Duration, Step)>, Vec<Build>, Settings, u64),
 ) -> Scenario {
-    // The handler of a batch can't take `AtMostOnce`.
+    // Each handler with a call that mustn't repeat takes one of the two arguments for it.
+    for (bit, guard) in settings.guards.iter_mut().enumerate() {
+        if *guard == Some(Guard::AtMostOnce) && (noise >> bit) & 1 == 1 {
+            *guard = Some(Guard::Step);
+        }
+    }
+    // The handler of a batch can't take `AtMostOnce` or `Step`.
     for build in &mut builds {
         build.modes.retain(|handler, mode| {
-            !matches!((settings.guard(*handler), mode), (Some(Guard::AtMostOnce), Mode::Batch(_)))
+            !matches!(
+                (settings.guard(*handler), mode),
+                (Some(Guard::AtMostOnce | Guard::Step), Mode::Batch(_))
+            )
         });
     }
     Scenario { settings, builds, steps, noise }

@@ -11,7 +11,7 @@ use crate::{
     transaction::{Pool, Tx},
 };
 use outbox_core::{
-    AtMostOnce, Batch, EventSet, HandlerError, MessageContext, RouterBuilder, publish::Publication,
+    AtMostOnce, Batch, EventSet, HandlerError, MessageContext, RouterBuilder, Step, publish::Publication,
     spi::Startup,
 };
 
@@ -136,7 +136,10 @@ fn on<E: EventSet>(
             router.on_set(id, move |_: E, cx: MessageContext, tx: Tx| actor.clone().handle_in(tx, vec![cx]))
         }
         (_, Some(Guard::AtMostOnce)) => {
-            router.on_set(id, move |_: E, cx: MessageContext, _: AtMostOnce| actor.clone().handle(vec![cx]))
+            router.on_set(id, move |_: E, cx: MessageContext, _: AtMostOnce| actor.clone().handle_once(cx))
+        }
+        (_, Some(Guard::Step)) => {
+            router.on_set(id, move |_: E, cx: MessageContext, step: Step| actor.clone().handle_step(step, cx))
         }
         (_, None) => router.on_set(id, move |_: E, cx: MessageContext| actor.clone().handle(vec![cx])),
     }

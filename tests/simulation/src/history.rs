@@ -29,7 +29,7 @@ pub(crate) enum Entry {
     /// A call with this fencing token has its effect, although it was cancelled at the end of its lease.
     Outlived(Process, Handler, usize, i64),
     Returned(Process, Handler, usize, Outcome),
-    /// The transaction of a call with `Tx` is committed for this event.
+    /// The transaction of a call with `Tx` is committed for this event, or a handler has got the result of its step.
     Committed(Process, Handler, usize),
     /// From now on a handler fails, for one tenant or for all. Nothing else goes wrong in this run.
     Troubled(Handler, Option<u8>),
@@ -49,9 +49,14 @@ pub(crate) enum Entry {
     Skipped(Side, usize, Vec<Handler>),
     Retired(Side, Handler),
     /// An operator asks for earlier events again.
-    RepeatBegins(Side, Handler),
+    RepeatBegins {
+        side: Side,
+        handler: Handler,
+        may_repeat: bool,
+    },
     /// The catch-up that began at this place in the history has ended, and promises these events.
     RepeatEnds {
+        may_repeat: bool,
         side: Side,
         handler: Handler,
         began: usize,
@@ -65,6 +70,19 @@ pub(crate) enum Entry {
     MadeDue(Process),
     /// For readers of the history. The checker ignores it.
     Note(String),
+}
+
+impl Entry {
+    /// Returns the handler and the event of a call that has had its effect in another system.
+    pub(crate) fn effect(&self) -> Option<(Side, Handler, usize)> {
+        match *self {
+            Self::Returned(_, _, _, outcome) if !outcome.takes_effect() => None,
+            Self::Returned(process, handler, event, _) | Self::Outlived(process, handler, event, _) => {
+                Some((process.program.side(), handler, event))
+            }
+            _ => None,
+        }
+    }
 }
 
 /// What `outbox show` reports for a handler of an event.
@@ -149,7 +167,9 @@ impl fmt::Display for Entry {
                 write!(f, "{side:?}: an operator skips event {event} for {handlers:?}")
             }
             Self::Retired(side, handler) => write!(f, "{side:?}: an operator retires {handler:?}"),
-            Self::RepeatBegins(side, handler) => write!(f, "{side:?}: a catch-up of {handler:?} begins"),
+            Self::RepeatBegins { side, handler, may_repeat } => {
+                write!(f, "{side:?}: a catch-up of {handler:?} begins; repeats: {may_repeat}")
+            }
             Self::RepeatEnds { side, handler, events, .. } => {
                 write!(f, "{side:?}: a catch-up of {handler:?} ends, and promises events {events:?}")
             }

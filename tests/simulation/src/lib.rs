@@ -14,6 +14,7 @@ mod handlers;
 mod history;
 mod one_trouble;
 mod operator;
+mod process_operator;
 mod processes;
 mod run;
 mod scenario;

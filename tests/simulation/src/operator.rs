@@ -127,15 +127,20 @@ impl<D: Database> Tables<D> {
     /// A catch-up waits for busy keys, so the scenario goes on beside it.
     fn start_repeat(&self, command: Command) {
         let (tables, since) = (self.clone(), DateTime::UNIX_EPOCH);
-        let catch_up = async |tables: &Self, handler: Handler| {
-            tables.catch_up(&CatchUp::new(handler.id(), DateTime::UNIX_EPOCH), BY, None).await.map(drop)
+        let catch_up = async |tables: &Self, handler: Handler, repeat: bool| {
+            let mut request = CatchUp::new(handler.id(), DateTime::UNIX_EPOCH);
+            request.repeat = repeat;
+            tables.catch_up(&request, BY, None).await.map(drop)
         };
         self.stage.spawn(async move {
             let result = match command {
-                Command::CatchUp(handler) => catch_up(&tables, handler).await,
+                Command::CatchUp(handler) => match catch_up(&tables, handler, false).await {
+                    Err(OperateError::Repeats { .. }) => catch_up(&tables, handler, true).await,
+                    result => result,
+                },
                 Command::KilledCatchUp(handler) => {
-                    let life = tables.stage.up_to(tables.stage.settings.store_time * 2);
-                    timeout(life, catch_up(&tables, handler)).await.unwrap_or(Ok(()))
+                    let life = tables.stage.up_to(tables.stage.settings.store_time * 4);
+                    timeout(life, catch_up(&tables, handler, true)).await.unwrap_or(Ok(()))
                 }
                 _ => tables
                     .publish_again(&PublishAgain::new(Handler::Broker.id(), since), BY, None)

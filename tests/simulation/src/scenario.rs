@@ -44,6 +44,11 @@ impl Settings {
     pub(crate) fn guard(&self, handler: Handler) -> Option<Guard> {
         self.guards[handler as usize]
     }
+
+    /// Whether the handler has an event only at an `Entry::Committed`, and not when its call returns.
+    pub(crate) fn ends_with_commit(&self, handler: Handler) -> bool {
+        matches!(self.guard(handler), Some(Guard::Tx | Guard::Step))
+    }
 }
 
 /// An argument that keeps a handler's effect from repeating.
@@ -52,6 +57,8 @@ pub(crate) enum Guard {
     /// The effect is committed with the handler's progress.
     Tx,
     AtMostOnce,
+    /// The effect is the call of a step that can ask for its result.
+    Step,
 }
 
 /// A set of tables.
@@ -324,7 +331,7 @@ pub(crate) enum StoreCall {
     Receive,
     /// The commit of a handler with `Tx`.
     Commit,
-    /// The record of a call with `AtMostOnce`.
+    /// The record of a call with `AtMostOnce` or `Step`.
     Effect,
     Other,
 }

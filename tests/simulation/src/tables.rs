@@ -14,7 +14,7 @@ use outbox_core::{
     StoreErrorKind,
     consume::{InboundStore, PositionChange, Positions},
     operate::{
-        BlockedKey, Effect, Erase, ListPage, ListRequest, OperateError, Pause, Purge, PurgeReport,
+        BlockedKey, Effect, Erase, ListPage, ListRequest, OperateError, Pause, Purge, PurgeReport, Repair,
         RowDetails, Signals,
     },
     spi::{
@@ -23,7 +23,11 @@ use outbox_core::{
         RetryFailing, RetryReport, ScheduleAdvance, ScheduleCursors, States, catch_up::Step,
     },
 };
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 pub(crate) type Answer<T> = Result<T, StoreError>;
 pub(crate) type Operated<T> = Result<T, OperateError>;
@@ -129,7 +133,12 @@ impl<D: Database> OutboxStore for Tables<D> {
     }
 
     async fn control(&self, _: Now) -> Answer<Control> {
-        forward!(self.control(self.now()))
+        let mut control = forward!(self.control(self.now()))?;
+        // A real database dates a pause by its own clock, which is far behind. It would seem older than all subscriptions.
+        if let Some(now) = self.now() {
+            control.pauses.iter_mut().for_each(|pause| pause.since = now);
+        }
+        Ok(control)
     }
 
     async fn update_registry(&self, update: &RegistryUpdate<'_>) -> Answer<u64> {
@@ -140,8 +149,19 @@ impl<D: Database> OutboxStore for Tables<D> {
         forward!(self.open_queue_keys(keys))
     }
 
+    async fn next_handled(&self, handler: &str, rows: &[(String, RowId)]) -> Answer<BTreeMap<RowId, RowId>> {
+        forward!(self.next_handled(handler, rows))
+    }
+
     async fn take_permits(&self, request: &PermitRequest<'_>) -> Answer<Permits> {
         forward!(self.take_permits(&PermitRequest { now: self.now(), ..*request }))
+    }
+
+    async fn clock(&self) -> Answer<DateTime<Utc>> {
+        match self.now() {
+            Some(now) => Ok(now),
+            None => forward!(self.clock()),
+        }
     }
 
     async fn change_effect(&self, change: &EffectChange<'_>) -> Answer<Option<Effect>> {
@@ -267,6 +287,14 @@ impl<D: Database> InboundStore for Tables<D> {
         self.database.store(self.side).keep_records();
     }
 
+    async fn position_names(&self) -> Answer<Vec<String>> {
+        forward!(self.position_names())
+    }
+
+    async fn has_purged(&self) -> Answer<bool> {
+        forward!(self.has_purged())
+    }
+
     async fn max_payload_bytes(&self) -> Answer<usize> {
         forward!(self.max_payload_bytes())
     }
@@ -279,8 +307,10 @@ impl<D: Database> InboundStore for Tables<D> {
 /// Commands with several steps aren't forwarded as a whole, so relays work between their steps.
 #[async_trait]
 impl<D: Database> OutboxOperator for Tables<D> {
-    async fn replay(&self, id: RowId, by: &str, reason: Option<&str>) -> Operated<RowId> {
-        forward!(self.replay(id, by, reason))
+    async fn repair_batch(&self, repair: Repair<'_>, ids: &[RowId], _: Now) -> Answer<Vec<Operated<RowId>>> {
+        // Like a saved event, a replay gets its times from the database.
+        let now = self.now().filter(|_| !matches!(repair, Repair::Replay { .. }));
+        forward!(self.repair_batch(repair, ids, now))
     }
 
     async fn process_again(&self, id: RowId, by: &str, reason: Option<&str>) -> Operated<RowId> {
@@ -291,12 +321,8 @@ impl<D: Database> OutboxOperator for Tables<D> {
         forward!(self.erase_messages(request, messages))
     }
 
-    async fn skip_at(&self, id: RowId, by: &str, reason: Option<&str>, _: Now) -> Operated<()> {
-        forward!(self.skip_at(id, by, reason, self.now()))
-    }
-
-    async fn retry_now_at(&self, id: RowId, _: Now) -> Operated<()> {
-        forward!(self.retry_now_at(id, self.now()))
+    async fn received_events(&self) -> Answer<Option<Box<dyn OutboxOperator>>> {
+        forward!(self.received_events())
     }
 
     async fn release_at(&self, id: RowId, _: Now) -> Operated<()> {

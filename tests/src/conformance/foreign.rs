@@ -5,6 +5,7 @@ use crate::{
     foreign::{event, events, read, send},
     proxy::Proxy,
     receiving::{Service, numbered, publication, publish},
+    running::fast,
     wait::until,
 };
 use fastrand::Rng;
@@ -173,7 +174,9 @@ pub async fn ordinary_messages_of_other_programs_are_handled<B: Broker>(_: &B, d
     send::<B>(destination, &messages).await;
 
     let service = Service::default();
-    service.run_until(B::source(&B::url(), destination), 7).await;
+    // One message has no id.
+    let consumer = service.consumer(B::source(&B::url(), destination)).accept_repeats();
+    consumer.relay(|relay| relay.with_config(fast())).run(service.until(7)).await.unwrap();
     let mut numbers = service.numbers();
     numbers.sort_unstable();
     assert_eq!((numbers, service.store.rows().len()), ((0..8).collect(), 8));
@@ -209,11 +212,12 @@ pub async fn any_bytes_end_as_an_event_or_a_dead_letter<B: Broker>(_: &B, destin
     send::<B>(destination, &[vec![event(8)], messages.collect(), vec![event(9)]].concat()).await;
     let service = Service::default();
     // A dead letter would hold up its key.
-    let consumer = service.consumer(B::source(&B::url(), destination)).read_with(|message| {
-        let mut event = message.event()?;
-        event.ordering_key = None;
-        Ok(Some(event))
-    });
+    let consumer =
+        service.consumer(B::source(&B::url(), destination)).accept_repeats().read_with(|message| {
+            let mut event = message.event()?;
+            event.ordering_key = None;
+            Ok(Some(event))
+        });
     // An unreadable message waits behind the dead letter of its key.
     let failed = || {
         let rows = service.store.rows();

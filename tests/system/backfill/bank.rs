@@ -1,9 +1,7 @@
 #![allow(dead_code, reason = "each test program uses a part")]
 
 use outbox_seaorm::{
-    Backfill, Batch, RelayConfig, RouterBuilder, StartOptions,
-    backfill::{BackfillEvents, BackfillRun},
-    prelude::*,
+    Backfill, Batch, RelayConfig, RouterBuilder, StartOptions, backfill::BackfillRun, prelude::*,
 };
 use outbox_tests::{running::fast, wait::until};
 use sea_orm::{ColumnTrait, ConnectionTrait, DatabaseConnection, EntityTrait, QueryFilter, QueryOrder, Set};
@@ -100,12 +98,12 @@ pub(crate) fn with_balance(id: i32, balance: i32) -> account::ActiveModel {
     account::ActiveModel { id: Set(id), balance: Set(balance), ..Default::default() }
 }
 
-pub(crate) fn raise_found(row: &account::Model, events: &mut BackfillEvents<account::Model>) {
+pub(crate) fn raise_found(row: &account::Model, events: &mut EventBuffer<account::Model>) {
     events.raise(Found { id: row.id, balance: row.balance });
 }
 
 pub(crate) fn backfill() -> Backfill {
-    Backfill::new(NAME, raise_found)
+    Backfill::new(NAME, raise_found).deliver_to_all()
 }
 
 /// Options without any handler. They poll often, and read the control rows each second.

@@ -93,9 +93,11 @@ async fn a_refused_page_keeps_its_connection(database: &TestDatabase) {
     let db = connect(&database.url, 1).await;
     // A temporary table ends with its session.
     db.execute_unprepared("CREATE TEMPORARY TABLE of_session (id integer)").await.unwrap();
-    let broken = Backfill::new(bank::NAME, |_: &account::Model, _| panic!("broken"));
+    let broken =
+        Backfill::new(bank::NAME, |_: &account::Model, _| panic!("unknown variant `ann`")).deliver_to_all();
     let error = broken.store_page(&db, Condition::all(), None).await.unwrap_err();
     assert!(error.to_string().contains("a whole page would be left out"), "{error}");
+    assert!(error.to_string().contains("the function panicked: unknown variant `…`"), "{error}");
     db.execute_unprepared("SELECT id FROM of_session").await.unwrap();
 }
 

@@ -79,7 +79,8 @@ where
 
     let seen = Arc::new(Mutex::new(Vec::new()));
     let sink = seen.clone();
-    let backfill = Backfill::new(E::NAME, move |row: &M, _| sink.lock().unwrap().push(format!("{row:?}")));
+    let backfill = Backfill::new(E::NAME, move |row: &M, _| sink.lock().unwrap().push(format!("{row:?}")))
+        .deliver_to_all();
     backfill.start(db).await.unwrap();
     options().backfill(backfill).test_relay(db).await.unwrap().drain().await.assert_no_warnings();
     let seen = seen.lock().unwrap();
@@ -122,19 +123,26 @@ async fn the_last_page_reads_no_more_than_the_first(database: &TestDatabase) {
     check_pages(&probe, database.backend, "key_numbers", &statements.take_filled()).await;
 
     // The index has another order than the entity's fields, and most rows share its first column.
-    let seats = (0..4_100)
-        .map(|number| seat::Model { number, hall: if number % 50 == 0 { "a" } else { "b" }.to_owned() });
-    read_all(&db, "number integer, hall varchar(10), PRIMARY KEY (hall, number)", seats).await;
-    check_pages(&probe, database.backend, "key_seats", &statements.take_filled()).await;
+    let with_enum = (database.backend == Backend::MySql).then_some("enum('b', 'a')");
+    for hall in ["varchar(10)"].into_iter().chain(with_enum) {
+        let seats = (0..4_100)
+            .map(|number| seat::Model { number, hall: if number % 50 == 0 { "a" } else { "b" }.to_owned() });
+        read_all(&db, &format!("number integer, hall {hall}, PRIMARY KEY (hall, number)"), seats).await;
+        check_pages(&probe, database.backend, "key_seats", &statements.take_filled()).await;
+        probe.execute_unprepared("DROP TABLE key_seats").await.unwrap();
+    }
 }
 
 /// Repeats the queries of a run, and checks that none reads much more than it returns.
 async fn check_pages(db: &DatabaseConnection, backend: Backend, table: &str, statements: &[String]) {
     let is_page = |sql: &&String| {
-        sql.starts_with("SELECT") && sql.replace(['"', '`'], "").contains(&format!("FROM {table} WHERE"))
+        sql.replace(['"', '`'], "")
+            .replace(" FORCE INDEX (PRIMARY)", "")
+            .contains(&format!("FROM {table} WHERE"))
     };
-    let queries: Vec<_> =
-        statements.iter().filter(is_page).filter(|sql| !sql.ends_with("DESC LIMIT 1")).collect();
+    // A run looks once for its last key, and for keys with NULL.
+    let is_first_step = |sql: &str| sql.ends_with("DESC LIMIT 1") || sql.ends_with("LIMIT 501");
+    let queries: Vec<_> = statements.iter().filter(is_page).filter(|sql| !is_first_step(sql)).collect();
     assert!(queries.iter().filter(|sql| sql.ends_with("LIMIT 500")).count() >= 9, "{queries:#?}");
     if backend == Backend::Postgres {
         // The settings of the store's transactions.

@@ -75,6 +75,7 @@ fn by_branch() -> Backfill {
         events.raise(InBranch { branch: row.id % 5, id: row.id });
         events.raise(InBranch { branch: 100 + row.id % 3, id: row.id });
     })
+    .deliver_to_all()
 }
 
 async fn a_request_that_holds_a_named_key_can_lock_the_rows_of_a_page(database: &TestDatabase) {

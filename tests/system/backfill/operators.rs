@@ -97,7 +97,7 @@ async fn after_a_rollback_the_run_waits_and_its_keys_can_be_freed(database: &Tes
 async fn a_rate_limits_the_size_of_the_pages(database: &TestDatabase) {
     let db = &database.db;
     bank::create(db, 1_000).await;
-    let slow = Backfill::new(NAME, |_: &account::Model, _| {}).rows_per_second(3);
+    let slow = Backfill::new(NAME, |_: &account::Model, _| {}).deliver_to_all().rows_per_second(3);
     let relay = options().backfill(slow).start(db).await.unwrap();
     backfill().start(db).await.unwrap();
     until("three pages are stored", async || latest_run(db).await.rows >= 9).await;

@@ -14,7 +14,7 @@ use std::{
         mpsc,
     },
     thread,
-    time::Duration,
+    time::{Duration, Instant},
 };
 use tokio::sync::Notify;
 
@@ -43,6 +43,7 @@ struct Scene {
 pub(crate) async fn run_seed(
     database: &TestDatabase,
     seed: u64,
+    receiver: &'static str,
     options: impl Fn() -> StartOptions + Clone + Send + 'static,
 ) {
     let db = &database.db;
@@ -61,12 +62,12 @@ pub(crate) async fn run_seed(
 
     let replica = || {
         let (url, scene, options) = (database.url.clone(), scene.clone(), options.clone());
-        thread::spawn(move || while !serve(&url, &scene, options()) {})
+        thread::spawn(move || while !serve(&url, &scene, receiver, options()) {})
     };
     let replicas: Vec<_> = (0..=u8::from(has_servers)).map(|_| replica()).collect();
     let client = |number| tokio::spawn(send_requests(db.clone(), scene.clone(), number, random.fork()));
     let clients: Vec<_> = (0..CLIENTS).map(client).collect();
-    bank::backfill().start(db).await.unwrap();
+    Backfill::new(bank::NAME, bank::raise_found).deliver_to([receiver]).start(db).await.unwrap();
 
     let run = bank::finished(db).await;
     drop(thaw);
@@ -96,7 +97,7 @@ pub(crate) async fn run_seed(
 }
 
 /// Runs a replica on this thread. Returns `false` if it was killed: its runtime is dropped with all tasks and connections.
-fn serve(url: &str, scene: &Arc<Scene>, options: StartOptions) -> bool {
+fn serve(url: &str, scene: &Arc<Scene>, receiver: &str, options: StartOptions) -> bool {
     let killed = Arc::new(Notify::new());
     let (shared, kill) = (scene.clone(), killed.clone());
     let backfill = Backfill::new(bank::NAME, move |row: &account::Model, events| {
@@ -108,7 +109,8 @@ fn serve(url: &str, scene: &Arc<Scene>, options: StartOptions) -> bool {
             None => {}
         }
         bank::raise_found(row, events);
-    });
+    })
+    .deliver_to([receiver]);
     // The mirror has a `Tx`, so a lease that is lost does no harm.
     let (lease, handler_timeout) = (Duration::from_secs(4), Duration::from_secs(10));
     let config = RelayConfig {
@@ -148,7 +150,7 @@ async fn send_requests(
         || bank::backfill().latest_run(&db).await?.is_none()
         || latest_run(&db).await.is_running()
     {
-        let position = scene.position.load(SeqCst);
+        let (began, position) = (Instant::now(), scene.position.load(SeqCst));
         let mut pick =
             || ((position + random.i32(-100..600)) / CLIENTS).clamp(1, ROWS / CLIENTS - 1) * CLIENTS + number;
         let (id, other) = (pick(), pick());
@@ -172,7 +174,9 @@ async fn send_requests(
             tx.commit().await?;
         }
         requests += 1;
-        tokio::time::sleep(Duration::from_millis(30)).await;
+        // On a slow machine, a fixed pause would leave SQLite's lock to the clients, and the short leases would expire.
+        let pause = (3 * began.elapsed()).clamp(Duration::from_millis(30), Duration::from_secs(2));
+        tokio::time::sleep(pause).await;
     }
     Ok(requests)
 }

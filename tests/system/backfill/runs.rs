@@ -1,6 +1,6 @@
 use super::bank::{self, FOUND, Found, NAME, account, backfill, latest_run, options, with_mirror};
 use futures_util::future::join_all;
-use outbox_core::OutboxTools;
+use outbox_core::{OutboxTools, operate::BackfillBacklog};
 use outbox_seaorm::{
     Backfill, OutboxEntity, RouterBuilder, StartOptions, TableNames, backfill::BackfillState, prelude::*,
     testing::Stored,
@@ -38,7 +38,8 @@ async fn each_row_gets_its_events_once_with_its_key_and_version(database: &TestD
     let with_header = Backfill::new(NAME, |row: &account::Model, events| {
         bank::raise_found(row, events);
         events.set_header("tenant", format!("t{}", row.id));
-    });
+    })
+    .deliver_to_all();
     let mut relay = with_mirror().backfill(with_header).test_relay(db).await.unwrap();
     relay.drain().await;
     assert_eq!((database.count("outbox").await, backfill().latest_run(db).await.unwrap()), (0, None));
@@ -115,7 +116,8 @@ async fn rows_that_fail_are_left_out_and_the_run_continues(database: &TestDataba
         if row.id == 3 {
             events.raise(StatementFound { text: "x".repeat(2 << 20) });
         }
-    });
+    })
+    .deliver_to_all();
     backfill().start(db).await.unwrap();
     let drained = with_mirror().backfill(failing).test_relay(db).await.unwrap().drain().await;
 
@@ -137,7 +139,8 @@ async fn a_page_that_fails_as_a_whole_waits_for_another_build(database: &TestDat
         let broken = Backfill::new(NAME, move |row: &account::Model, events| {
             assert!(row.id < first_bad, "broken");
             bank::raise_found(row, events);
-        });
+        })
+        .deliver_to_all();
         backfill().start(db).await.unwrap();
         let drained = with_mirror().backfill(broken).test_relay(db).await.unwrap().drain().await;
         assert!(drained.warnings[0].contains("a whole page would be left out"), "{:?}", drained.warnings);
@@ -170,7 +173,8 @@ async fn the_root_of_an_aggregate_can_be_read(database: &TestDatabase) {
     db.execute_unprepared("INSERT INTO orders (id, code, status) VALUES (4, 'a', 'placed')").await.unwrap();
     let orders = Backfill::of_aggregate::<FullOrder>("orders", |row: &orders::Model, events| {
         events.raise(OrderShipped { carrier: row.code.clone() });
-    });
+    })
+    .deliver_to_all();
     orders.start(db).await.unwrap();
     let options = options().router(RouterBuilder::ignore::<OrderShipped>);
     options.backfill(orders).test_relay(db).await.unwrap().drain().await.assert_all_dispatched();
@@ -198,10 +202,13 @@ impl OutboxEntity for day::Entity {
 }
 
 async fn a_start_refuses_invalid_backfills(database: &TestDatabase) {
-    let days = Backfill::new("days", |_: &day::Model, _| {});
+    let days = Backfill::new("days", |_: &day::Model, _| {}).deliver_to_all();
     let cases: [(StartOptions, _); 4] = [
         (options().backfill(days.clone()), "its key column date has the type Date"),
-        (options().backfill(Backfill::new("--all", bank::raise_found)), "can't name a backfill"),
+        (
+            options().backfill(Backfill::new("--all", bank::raise_found).deliver_to_all()),
+            "can't name a backfill",
+        ),
         (options().backfill(backfill()).backfill(backfill()), "two backfills have the name"),
         (
             options().tables(TableNames::new().prefix("other_")).backfill(backfill()),
@@ -239,7 +246,10 @@ async fn a_run_needs_only_the_relays_role_and_two_privileges(database: &TestData
     let db = &database.db;
     bank::create(db, 3).await;
     let logins = Logins::create(database).await;
-    let options = options().router(RouterBuilder::ignore::<Found>).backfill(backfill());
+    let handler = async |_: Found| Ok::<_, HandlerError>(());
+    let options = options()
+        .router(move |router| router.on("index.put", handler).on("mail.send", handler))
+        .backfill(Backfill::new(NAME, bank::raise_found).deliver_to(["index.put"]));
     let relay = options.start(&logins.connect("relay").await).await.unwrap();
     let store = StartOptions::new().store(&logins.connect("operator").await);
     store.start_backfill(NAME, "ann").await.unwrap();
@@ -247,7 +257,10 @@ async fn a_run_needs_only_the_relays_role_and_two_privileges(database: &TestData
 
     let grant = format!("GRANT SELECT, UPDATE ON bank_accounts TO {}", logins.login("relay"));
     db.execute_unprepared(&grant).await.unwrap();
-    assert_eq!(bank::finished(db).await.events, 3);
+    let run = bank::finished(db).await;
+    assert_eq!(run.events, 3);
+    bank::delivered(db, "").await;
+    assert_eq!(store.backfill_backlog(run.id).await.unwrap(), BackfillBacklog::default());
     relay.shutdown().await.unwrap();
     logins.drop().await;
 }

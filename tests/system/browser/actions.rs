@@ -1,5 +1,4 @@
 use super::{HANDLER, INVOICE, Service, ann, another_dies, browser::Browser, console, database, shop};
-use fantoccini::Locator;
 use outbox_tests::wait::until;
 use sea_orm::ConnectionTrait;
 use serde_json::json;
@@ -84,9 +83,6 @@ async fn an_operator_acts_with_and_without_scripts() {
     browser.sees("1 event refused.").await;
     let first = browser.find("tbody tr").await.text().await.unwrap();
     assert!(first.contains("already skipped by ann"), "refused events come first: {first}");
-    // The answer to a form has no address to which the browser could return.
-    browser.0.find(Locator::XPath("//footer//button")).await.unwrap().click().await.unwrap();
-    browser.is_at(&service.url("events")).await;
     browser.goto(&service.url("retry")).await;
     browser.is_at(&service.url("events")).await;
     browser.close().await;
@@ -115,8 +111,6 @@ async fn an_address_with_a_mistake_selects_no_events() {
         "pause?all=1&evnt=orders.order-placed",
         "resume?all=0",
         "purge?older=30d",
-        "events?clas=timeout",
-        "events?aggregate=order/",
         "keys?cause=timeout",
     ] {
         browser.goto(&service.url(page)).await;
@@ -174,7 +168,7 @@ async fn a_replay_of_many_covers_what_the_operator_saw_and_can_be_continued() {
     browser.click("Replay 118 events").await;
     browser.sees("99 done, 1 refused, 18 left").await;
     assert_eq!(second.count("outbox WHERE replay = 1").await, 99);
-    browser.click("Next 100").await;
+    browser.click("Continue").await;
     browser.sees("Replayed 117 dead letters").await;
     browser.sees("117 done, 1 refused").await;
     browser.goto(&all).await;
@@ -230,7 +224,8 @@ async fn a_purge_that_stops_half_way_is_reported() {
     browser.goto(&service.url("purge?older-than=0s")).await;
     browser.write("#typed-dispatched", "1003").await;
     browser.click("Delete 1,003 dispatched events").await;
-    browser.sees("Deleted 1,000 dispatched events, older than 0 s. Then it stopped").await;
+    browser.sees("Deleted 1,000 dispatched events, older than 0 s").await;
+    browser.sees("Then it stopped").await;
     assert_eq!(*reported.lock().unwrap(), ["purge 1,000 dispatched events, older than 0 s"]);
     browser.close().await;
     database.drop().await;

@@ -13,7 +13,8 @@ async fn the_overview_shows_an_unfinished_backfill_with_its_progress() {
     db.execute_unprepared(&format!("INSERT INTO seats (hall, number, taken) VALUES {}", rows.join(", ")))
         .await
         .unwrap();
-    let seats = Backfill::new("plan.seats", |row: &seats::Model, _| assert!(row.number <= 500, "{HTML}"));
+    let seats = Backfill::new("plan.seats", |row: &seats::Model, _| assert!(row.number <= 500, "{HTML}"))
+        .deliver_to_all();
     let options = || StartOptions::new().router(|router| router.discover_only([])).backfill(seats.clone());
     let relay = options().start(db).await.unwrap();
     seats.start(db).await.unwrap();

@@ -12,9 +12,15 @@ use tokio::{
 
 /// Sends a request, and returns the response.
 async fn get(address: &str, path: &str, host: &str, cookie: &str) -> String {
+    send(
+        address,
+        &format!("GET {path} HTTP/1.1\r\nhost: {host}\r\ncookie: {cookie}\r\nconnection: close\r\n\r\n"),
+    )
+    .await
+}
+
+async fn send(address: &str, request: &str) -> String {
     let mut stream = TcpStream::connect(address).await.unwrap();
-    let request =
-        format!("GET {path} HTTP/1.1\r\nhost: {host}\r\ncookie: {cookie}\r\nconnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut response = String::new();
     stream.read_to_string(&mut response).await.unwrap();
@@ -26,8 +32,31 @@ async fn start(database: &TestDatabase, flags: &[&str]) -> (Child, String) {
     let mut command = command(&[&["web", "--listen", "127.0.0.1:0"], flags].concat());
     let mut process = command.env("DATABASE_URL", &database.url).stdout(Stdio::piped()).spawn().unwrap();
     let mut url = String::new();
-    BufReader::new(process.stdout.take().unwrap()).read_line(&mut url).await.unwrap();
+    BufReader::new(process.stdout.as_mut().unwrap()).read_line(&mut url).await.unwrap();
     (process, url)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn outbox_web_prints_each_view_of_a_payload_and_each_action() {
+    let database = database("web::audit").await;
+    let id = shop(&database).await[3];
+    let (process, url) = start(&database, &["--by", "ann", "--write", "--payload"]).await;
+    let (address, token) = url.trim().trim_start_matches("http://").split_once("/?token=").unwrap();
+    let cookie = format!("outbox_session_{}={token}", address.rsplit_once(':').unwrap().1);
+    get(address, &format!("/events/{id}?show=payload"), address, &cookie).await;
+    let form = format!("id={id}&reason=two%0Alines");
+    let headers = format!(
+        "host: {address}\r\ncookie: {cookie}\r\nsec-fetch-site: same-origin\r\ncontent-length: {}\r\n\
+         content-type: application/x-www-form-urlencoded",
+        form.len()
+    );
+    send(address, &format!("POST /skip HTTP/1.1\r\n{headers}\r\nconnection: close\r\n\r\n{form}")).await;
+    let kill = format!("kill {}", process.id().unwrap());
+    assert!(std::process::Command::new("sh").args(["-c", &kill]).status().unwrap().success());
+    let output = String::from_utf8(process.wait_with_output().await.unwrap().stdout).unwrap();
+    let lines: Vec<_> = output.lines().filter_map(|line| Some(line.split_once(" UTC ")?.1)).collect();
+    assert_eq!(lines, [format!("ann show-payload {id}"), format!("ann skip {id}: two lines")]);
+    database.drop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -71,7 +71,7 @@ async fn the_events_of_one_endpoint_are_paused_replayed_skipped_and_sent_again()
     browser.sees("Left out: row 3 (skipped), row 5 (skipped)").await;
     assert_eq!(database.count("outbox_deliveries WHERE operated_by = 'ann'").await, 1);
     assert_eq!(browser.errors().await, Vec::<String>::new());
-    browser.goto(&service.url("skip?state=all&header=a%3Db")).await;
+    browser.goto(&service.url("skip?state=all&header=tenant%3Db")).await;
     browser.sees("that match a filter can be skipped").await;
     browser.close().await;
     database.drop().await;
@@ -89,13 +89,15 @@ async fn sending_again_names_its_repeats_and_can_leave_them_out() {
     mark(&subject, token, &rows, &Transition::Dispatched, Some(Utc::now() - TimeDelta::hours(1))).await;
     subject.append(&[placed(2).with_header("a", "b")]).await;
     relay(&database, "shop", router).pass().await.unwrap();
-    let (service, browser) = (Service::start(console(&database), Some(ann())).await, Browser::open().await);
+    let operator = ann().may_see_payloads(true);
+    let (service, browser) =
+        (Service::start(console(&database), Some(operator)).await, Browser::open().await);
     let page = service.url("catch-up?handler=mail.send&header=a%3Db");
     browser.goto(&format!("{page}&until=9d")).await;
     browser.sees("until is before since").await;
     browser.goto(&page).await;
     browser.sees("2 events selected. 1 of them finished after the handler was subscribed").await;
-    let advice = browser.find("form.filter ~ p > code").await.text().await.unwrap();
+    let advice = browser.find(".filter ~ p > code").await.text().await.unwrap();
     browser.write("#until", advice.strip_prefix("until ").unwrap()).await;
     browser.click("Count").await;
     browser.sees("1 event selected. None of them").await;

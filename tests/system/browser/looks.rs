@@ -68,6 +68,7 @@ fn pages(ids: &[RowId]) -> Vec<String> {
         format!("replay?event={INVOICE}.v1"),
         format!("skip?id={}", ids[5]),
         of("purge?older-than=0s"),
+        of("find?q=48120"),
     ]
 }
 
@@ -94,6 +95,21 @@ async fn handlers_and_deliveries_are_accessible_and_fit_on_a_phone() {
     let (service, browser) = (Service::start(console(&database), Some(ann())).await, Browser::open().await);
     let pages = ["relays", "events?state=all&handler=fax.send", "events/1", "events/-1"].map(str::to_owned);
     assert_usable(&browser, &service, &pages).await;
+    browser.close().await;
+    database.drop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium"]
+async fn a_phone_shows_the_whole_cause_on_a_card() {
+    let database = database("web::cards").await;
+    shop(&database).await;
+    let (service, browser) = (Service::start(console(&database), Some(ann())).await, Browser::open().await);
+    size(&browser, 360, 780, "light").await;
+    browser.goto(&service.address).await;
+    browser.sees("did not answer within").await;
+    let cut = "return [...document.querySelectorAll('.finding p')].filter(text => text.scrollHeight > text.clientHeight).length";
+    assert_eq!(browser.run(cut).await, json!(0));
     browser.close().await;
     database.drop().await;
 }

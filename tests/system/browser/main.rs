@@ -18,10 +18,18 @@ mod command;
 /// Handlers, and the events that were handed over to them.
 mod customers;
 mod deliveries;
+/// Forms act once, and on the values that they show.
+mod forms;
+/// Requests to the console without a browser.
+mod http;
 /// The same actions without a mouse.
 mod keyboard;
+/// Lists, counts and states are true, or show that they are incomplete.
+mod lists;
 /// Sizes, colours, accessibility, times and the screenshots of the docs.
 mod looks;
+/// A console behind a proxy with a prefix, and one on MongoDB.
+mod mounts;
 /// Operators who work at the same time.
 mod operators;
 /// Replays in many steps.

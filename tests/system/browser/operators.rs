@@ -5,7 +5,7 @@ use outbox_tests::{
     database::{Backend, TestDatabase},
     wait::until,
 };
-use sea_orm::{ConnectionTrait, TransactionTrait};
+use sea_orm::ConnectionTrait;
 use std::sync::{Arc, Mutex};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -89,10 +89,10 @@ async fn a_replay_of_many_names_who_was_faster() {
     browser.sees("Replayed 113 dead letters").await;
     browser.sees("5 events were already replayed or skipped: 5 replayed by nora.").await;
     browser.0.refresh().await.unwrap();
-    browser.sees("118 dead letters were already replayed or skipped").await;
-    browser.sees("113 replayed by ann, 5 replayed by nora").await;
-    browser.click("Waiting").await;
-    browser.is_at(&service.url(&format!("events?state=waiting&event={INVOICE}.v1"))).await;
+    browser.sees("This form has already been submitted").await;
+    browser.sees("Replayed 113 dead letters: 113 done, 0 refused, 5 already replayed or skipped.").await;
+    browser.click("See what is left").await;
+    browser.sees("Only uncertain dead letters match").await;
     browser.close().await;
     database.drop().await;
 }
@@ -132,13 +132,15 @@ async fn a_change_without_an_answer_goes_on_and_is_reported() {
     let service = Service::start(console, Some(ann())).await;
     let browser = Browser::open().await;
     browser.goto(&service.url(&format!("replay?id={id}"))).await;
-    let other = database.db.begin().await.unwrap();
-    let lock = format!("SELECT id FROM outbox WHERE id = {id} FOR UPDATE");
-    other.execute_unprepared(&lock).await.unwrap();
+    // A lock wouldn't do, because a replay gives up waiting for one.
+    let stall = "CREATE TABLE go (); CREATE FUNCTION stall() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+            WHILE NOT EXISTS (SELECT FROM go) LOOP PERFORM pg_sleep(0.1); END LOOP; RETURN NEW; END $$;
+        CREATE TRIGGER stall BEFORE INSERT ON outbox FOR EACH ROW EXECUTE FUNCTION stall()";
+    database.db.execute_unprepared(stall).await.unwrap();
     browser.click(&format!("Replay event {id}")).await;
     browser.sees("No answer within 10 seconds").await;
     assert_eq!(*reported.lock().unwrap(), Vec::<String>::new());
-    other.commit().await.unwrap();
+    database.db.execute_unprepared("INSERT INTO go DEFAULT VALUES").await.unwrap();
     until("the replay is reported", async || *reported.lock().unwrap() == [format!("replay {id}")]).await;
     browser.click(&format!("Show event {id}")).await;
     browser.sees("Replayed as event").await;

@@ -52,9 +52,9 @@ async fn a_replay_goes_on_after_a_lost_connection() {
     browser.goto(&format!("{}replay?event={INVOICE}.v1", proxy.url)).await;
     browser.write("#reason", "back").await;
     browser.click("Replay 118 events").await;
-    browser.sees("The replay has stopped").await;
+    browser.sees("The action has stopped").await;
     proxy.fix();
-    browser.click("Next 100").await;
+    browser.click("Continue").await;
     browser.sees("Replayed 1").await;
     assert_eq!(database.count("outbox WHERE replay = 1").await, 118);
     browser.close().await;

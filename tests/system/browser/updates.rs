@@ -81,3 +81,19 @@ async fn an_open_page_survives_an_outage_of_the_database() {
     db.close().await.unwrap();
     database.drop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Chromium"]
+async fn the_overview_refreshes_while_it_has_the_focus() {
+    let database = database("web::focus").await;
+    shop(&database).await;
+    let service = Service::start(console(&database), Some(ann())).await;
+    let browser = Browser::open().await;
+    browser.goto(&service.address).await;
+    browser.find("#unfinished thead").await.click().await.unwrap();
+    another_dies(&database, "order/50000").await;
+    browser.sees("121 dead letters").await;
+    assert_eq!(browser.run("return document.activeElement.ariaLabel").await, "Unfinished events");
+    browser.close().await;
+    database.drop().await;
+}

@@ -159,7 +159,7 @@ async fn unknown_events_are_skipped_and_unknown_versions_hold_up_their_key() {
     until("the other key is handled", || async { row_status(&store, other) == Some(Status::Dispatched) })
         .await;
     consumer.stop().await;
-    assert_eq!(row_status(&store, unknown), None);
+    assert_eq!(row_status(&store, unknown), Some(Status::Dispatched));
     assert_eq!([newer, behind].map(|id| row_status(&store, id)), [Some(Status::Pending); 2]);
 }
 

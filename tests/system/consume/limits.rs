@@ -1,9 +1,9 @@
 //! Messages that a database could refuse, and the reports of a consumer.
 
 use outbox_core::{
-    Envelope, MessageId, Status,
+    Envelope, MessageId, OutboxEvent, OutboxOperator, Status,
     consume::{
-        InboundStore, Jump, KnownEvents, PositionChange, Positions, Received, Source, SourceError,
+        InboundStore, Jump, KnownEvents, PositionChange, Positions, Received, Records, Source, SourceError,
         bytes_as_text,
     },
     observe::Observed,
@@ -15,6 +15,7 @@ use outbox_seaorm::{
 use outbox_tests::{
     conformance::foreign::{any_message, seeded},
     database::TestDatabase,
+    events::OrderNumbered,
     for_each_database,
     receiving::{Service, numbered},
     running::Running,
@@ -22,7 +23,10 @@ use outbox_tests::{
     wait::until,
 };
 use serde_json::json;
-use std::sync::{Arc, Mutex};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Mutex},
+};
 
 for_each_database! {
     every_database_stores_any_message,
@@ -138,7 +142,7 @@ fn a_copy_is_recognised_after_the_row_that_took_its_id_was_purged() {
     let both = ["/a", "/b"].map(|source| event.clone().with_header("ce_source", source));
     let (second, mut known) =
         (KnownEvents::default().without_copies(&both).remove(1), KnownEvents::default());
-    known.add(second.message_id, &second.headers);
+    known.add(second.message_id, &second.event_type, None, &second.headers);
     assert_eq!(known.without_copies(&both[1..]), []);
 }
 
@@ -176,4 +180,93 @@ async fn jumps_reach_observers_and_the_doctor(database: &TestDatabase) {
         of_events.map(|finding| finding.code).collect::<Vec<_>>(),
         ["messages-missed", "partition-rewound"]
     );
+}
+
+/// Debezium's outbox router sends that with `schemas.enable=false`. By default it sends no name of the event.
+#[outbox_tests::test]
+async fn a_payload_that_is_json_in_a_string_is_read() {
+    let mut routed = Received::new("outbox.event.order", r#""{\"number\": 1}""#);
+    routed.headers.insert("id".into(), MessageId::new().to_string());
+    let service = Service::default();
+    let consumer = service.consumer(Listed(vec![routed, good()], Vec::new()));
+    let consumer = consumer.read_with(|message| message.as_event(&OrderNumbered::NAME).map(Some));
+    consumer.run(service.until(9)).await.unwrap();
+    assert!(service.numbers().contains(&1), "{:?}", service.store.rows()[0].last_error);
+}
+
+/// Such records have no name of an event, so they stand for each event with the id.
+#[test]
+fn records_of_only_a_source_and_an_id_are_read_and_written() {
+    let plain = numbered(1);
+    let id = plain.message_id;
+    let of_source = MessageId::from_name(&format!("/a\0{id}"));
+    for (event, own) in [(plain.clone(), id), (plain.with_header("ce_source", "/a"), of_source)] {
+        let (events, stored) = ([event], BTreeSet::from([own, MessageId::from_name(&id.to_string())]));
+        assert!(stored.is_subset(&Records::ids_of(&events).into_iter().collect()));
+        assert!(stored.is_subset(&Records::default().without_copies(&events).1.into_iter().collect()));
+        assert_eq!(Records { stored }.without_copies(&events), (vec![], vec![]));
+    }
+}
+
+/// Readers can take the id from the payload, or build an event with a new one.
+#[outbox_tests::test]
+async fn a_redelivery_is_unreadable_only_if_its_reader_gives_it_a_new_id() {
+    let redelivered = |topic, key: &str| {
+        let mut message = Received::new(topic, "{}");
+        (message.redelivered, message.key) = (true, Some(key.to_owned()));
+        message
+    };
+    let service = Service::default();
+    let consumer =
+        service.consumer(Listed(vec![redelivered("new", "a"), redelivered("stable", "b")], Vec::new()));
+    let consumer = Running::consume(consumer.read_with(|message| {
+        let mut event = numbered(u32::from(message.topic == "stable"));
+        if message.topic == "stable" {
+            event.message_id = MessageId::from_name("order 1");
+        }
+        Ok(Some(event))
+    }));
+    service.until(1).await;
+    let dead = service.store.rows().remove(0);
+    assert_eq!((dead.status, service.numbers()), (Status::Dead, vec![1]));
+    // It has a key, so it is passed on before it is read.
+    service.store.replay(dead.id, "ann", None).await.unwrap();
+    service.until(0).await;
+    consumer.stop().await;
+}
+
+/// The attribute `id` is required, but not every producer sends it.
+#[outbox_tests::test]
+async fn a_cloud_event_without_an_id_is_recognised_by_the_id_of_its_message() {
+    let delivery = |number: u32, redelivered| {
+        let mut message = message(json!({ "number": number }).to_string());
+        message.headers.remove("ce_id");
+        message.headers.insert("message-id".to_owned(), number.to_string());
+        message.redelivered = redelivered;
+        message
+    };
+    let service = Service::default();
+    let messages = vec![delivery(1, false), delivery(1, true), delivery(2, true), good()];
+    service.run_until(Listed(messages, Vec::new()), 9).await;
+    let rows = service.store.rows();
+    assert_eq!(rows.iter().map(|row| row.status).collect::<Vec<_>>(), [Status::Dispatched; 3]);
+}
+
+/// A call is repeated if its relay crashes after it has stored the event.
+#[outbox_tests::test]
+async fn an_unreadable_message_without_an_id_gets_the_same_id_in_each_call() {
+    let (service, ids) = (Service::default(), Arc::<Mutex<Vec<MessageId>>>::default());
+    let consumer = service.consumer(Listed(vec![Received::new("orders", "{}")], Vec::new()));
+    let seen = ids.clone();
+    let consumer = Running::consume(consumer.read_with(move |message| {
+        seen.lock().unwrap().push(message.as_event(&OrderNumbered::NAME)?.message_id);
+        message.event().map(Some)
+    }));
+    let dead = || service.store.rows().into_iter().filter(|row| row.status == Status::Dead);
+    until("it is dead", async || dead().count() == 1).await;
+    service.store.replay(dead().next().unwrap().id, "ann", None).await.unwrap();
+    until("its replay is dead", async || dead().count() == 2).await;
+    consumer.stop().await;
+    let ids = ids.lock().unwrap();
+    assert_eq!(ids[1..], [ids[1]; 2]);
 }

@@ -56,14 +56,20 @@ async fn until_dispatched(store: &MemoryStore) {
     assert!(is_done(), "{:?}", store.rows());
 }
 
+/// Returns the events that were copied for a handler.
 fn names(store: &MemoryStore) -> Vec<String> {
-    store.rows().iter().map(|row| row.envelope.event_type.to_string()).collect()
+    store
+        .rows()
+        .iter()
+        .filter(|row| row.resolved_at.is_none())
+        .map(|row| row.envelope.event_type.to_string())
+        .collect()
 }
 
 const BOTH: [&str; 2] = ["notes.note-taken", "orders.order-placed"];
 
 #[outbox_tests::test(start_paused = true)]
-async fn an_event_without_a_handler_is_not_copied_and_blocks_no_key() {
+async fn an_event_without_a_handler_is_kept_and_blocks_no_key() {
     let copies = MemoryStore::default();
     // It is the first start, and the relay of the handlers is a little later.
     let (outbox, publishing) = publishing(LocalPublisher::new(copies.clone()));
@@ -76,7 +82,7 @@ async fn an_event_without_a_handler_is_not_copied_and_blocks_no_key() {
         started.elapsed() < Duration::from_secs(5),
         "a relay of this process has all handlers of the build"
     );
-    assert_eq!(names(&copies), ["orders.order-placed"]);
+    assert_eq!((names(&copies), copies.rows().len()), (vec!["orders.order-placed".to_owned()], 2));
     tokio::join!(publishing.stop(), handling.stop());
 }
 

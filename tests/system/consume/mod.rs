@@ -4,4 +4,5 @@ mod consumer;
 mod format;
 mod limits;
 mod local;
+mod renames;
 mod shared_tables;

@@ -86,7 +86,7 @@ async fn a_replayed_message_whose_event_has_no_handler_is_skipped() {
     service.replay_a_refund().await;
     let refunds = service.consume("refunds", Some(EventName::new("payments.refund-made", 1)));
     service.until_the_replay_is_done().await;
-    assert_eq!(service.store.rows().len(), 2, "a third row would wait forever");
+    assert!(service.store.rows()[2].resolved_at.is_some(), "an unfinished row would wait forever");
     refunds.stop().await;
 }
 

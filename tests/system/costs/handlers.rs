@@ -1,5 +1,7 @@
 use super::{Meter, Table};
-use outbox_core::{AtMostOnce, Batch, Relay, RelayConfig, Router, RouterBuilder, testing::MemoryBroker};
+use outbox_core::{
+    AtMostOnce, Batch, Relay, RelayConfig, Router, RouterBuilder, Step, testing::MemoryBroker,
+};
 use outbox_seaorm::{
     HandlerError, HandlerPool, Outbox, OutboxTransaction, Publication, SeaOrmStore, StartOptions, Tx,
 };
@@ -39,11 +41,14 @@ fn program() -> RelayConfig {
 type AddHandler = fn(RouterBuilder) -> RouterBuilder;
 
 pub(super) async fn measure(database: &TestDatabase, table: &mut Table) {
-    let kinds: [(&str, AddHandler); 8] = [
+    let kinds: [(&str, AddHandler); 9] = [
         ("an event for an ordinary handler", |router| router.on(ID, accept)),
         ("an event for a handler with `Tx`", |router| router.on(ID, query::<OrderPlaced>)),
         ("an event for a handler with `AtMostOnce`", |router| {
             router.on(ID, |event, _: AtMostOnce| accept(event))
+        }),
+        ("an event for a handler with `Step`", |router| {
+            router.on(ID, async |event, step: Step| step.once(|_| accept(event)).await)
         }),
         ("an event for a publication", |router| {
             router.publish(Publication::new(ID, MemoryBroker::default()).event::<OrderPlaced>())

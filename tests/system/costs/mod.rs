@@ -9,6 +9,12 @@ mod handlers;
 /// Statements and reads of a poll.
 mod polls;
 
+/// Counts the rows that a database reads.
+mod reads;
+
+/// Reads of operators and upkeep, which must follow what they select.
+mod scans;
+
 /// Statements and wake-ups for each way to save.
 mod saves;
 

@@ -1,25 +1,20 @@
-use super::{Meter, Table};
+use super::{
+    Meter, Table,
+    reads::{alone, analyze, checked, reads_of},
+};
 use outbox_core::{
     DueTime, EventName, OutboxStore,
     spi::{ClaimRequest, Transition, delivery::queue_name},
 };
 use outbox_seaorm::SeaOrmStore;
-use outbox_tests::statements::rows_read;
 use outbox_tests::{
     conformance::{BESIDE, mark, request},
-    database::{Backend, TestDatabase, connect},
+    database::{Backend, TestDatabase},
     events::{placed, placed_many},
     subject::{Sql, append},
-    wait::until,
 };
-use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, Statement};
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering::SeqCst},
-    },
-    time::Duration,
-};
+use sea_orm::{ConnectionTrait, DatabaseConnection};
+use std::time::Duration;
 
 const LATER_ROWS: i32 = 5_000;
 
@@ -83,12 +78,12 @@ pub(super) async fn measure(database: &TestDatabase, table: &mut Table) {
 }
 
 async fn record_reads(database: &TestDatabase, table: &mut Table) {
-    let of_check = reads_of(database, async |store, _| assert!(!check(store).await));
+    let of_check = reads_of(database, POLLS, async |store, _| assert!(!check(store).await));
     table.record("rows that a check reads", of_check.await);
     for (row, due) in
         [("rows that an idle poll reads", 0), ("rows that saving two events and their poll read", 2)]
     {
-        let reads = reads_of(database, async |store, round| {
+        let reads = reads_of(database, POLLS, async |store, round| {
             let events = [placed(1), placed(2).with_ordering_key(&format!("due-{round}"))];
             append(store.connection(), &events[..due]).await;
             assert_eq!(poll(store, request(100, None)).await, due);
@@ -100,12 +95,6 @@ async fn record_reads(database: &TestDatabase, table: &mut Table) {
 async fn check(store: &SeaOrmStore) -> bool {
     let names = ["orders.order-placed".to_owned(), queue_name("mail.send", "orders.order-placed")];
     store.may_have_due_rows(&names.map(|name| EventName::stored(name, 1)), None).await.unwrap()
-}
-
-async fn checked(db: &DatabaseConnection) -> SeaOrmStore {
-    let store = SeaOrmStore::new(db.clone());
-    store.check().await.unwrap();
-    store
 }
 
 /// Sends the three requests of a poll, and returns the number of claimed rows after dispatching them.
@@ -134,71 +123,4 @@ async fn store_later_rows(db: &DatabaseConnection) {
     let sql =
         "UPDATE outbox SET ordered = 1, ordering_key = correlation_id WHERE correlation_id LIKE 'key-%'";
     db.execute_unprepared(sql).await.unwrap();
-}
-
-async fn analyze(db: &DatabaseConnection) {
-    let backend = db.get_database_backend();
-    let sql = if backend == DbBackend::MySql { "ANALYZE TABLE outbox" } else { "ANALYZE outbox" };
-    db.query_all_raw(Statement::from_string(backend, sql)).await.unwrap();
-}
-
-/// Runs `work` in a session of its own, and waits until that has ended. PostgreSQL has then counted its reads.
-async fn alone<T>(database: &TestDatabase, work: impl AsyncFnOnce(&DatabaseConnection) -> T) -> T {
-    let db = connect(&database.url, 1).await;
-    let output = work(&db).await;
-    db.close().await.unwrap();
-    if database.backend == Backend::Postgres {
-        until("the session has ended", async || database.other_sessions().await == 0).await;
-    }
-    output
-}
-
-/// The average reads of `work`, which gets the number of its round: rows and index entries, or on SQLite the steps of its virtual machine.
-async fn reads_of(database: &TestDatabase, work: impl AsyncFn(&SeaOrmStore, usize)) -> usize {
-    let before = reads_on_postgres(database).await;
-    let reads = alone(database, async |db| {
-        let steps = count_steps(db).await;
-        let store = checked(db).await;
-        let mut reads = 0;
-        for round in 0..POLLS {
-            let so_far = async || usize::try_from(rows_read(db).await).unwrap() + steps.load(SeqCst);
-            let before = so_far().await;
-            work(&store, round).await;
-            reads += so_far().await - before;
-        }
-        reads
-    })
-    .await;
-    (reads + reads_on_postgres(database).await - before) / POLLS
-}
-
-/// Counts the steps of SQLite. On MySQL, makes [`rows_read`] include the index entries that the storage engine would reject itself.
-async fn count_steps(db: &DatabaseConnection) -> Arc<AtomicUsize> {
-    let steps = Arc::new(AtomicUsize::new(0));
-    match db.get_database_backend() {
-        DbBackend::Sqlite => {
-            let counted = steps.clone();
-            let mut connection = db.get_sqlite_connection_pool().acquire().await.unwrap();
-            connection
-                .lock_handle()
-                .await
-                .unwrap()
-                .set_progress_handler(1, move || counted.fetch_add(1, SeqCst) < usize::MAX);
-        }
-        DbBackend::MySql => {
-            db.execute_unprepared("SET optimizer_switch = 'index_condition_pushdown=off'").await.unwrap();
-        }
-        _ => {}
-    }
-    steps
-}
-
-async fn reads_on_postgres(database: &TestDatabase) -> usize {
-    if database.backend != Backend::Postgres {
-        return 0;
-    }
-    let sql = "SELECT (seq_tup_read + (SELECT sum(idx_tup_read) FROM pg_stat_user_indexes AS i WHERE i.relid = t.relid))::bigint
-        FROM pg_stat_user_tables AS t WHERE relname = 'outbox'";
-    let row = database.db.query_one_raw(Statement::from_string(DbBackend::Postgres, sql)).await.unwrap();
-    usize::try_from(row.unwrap().try_get_by_index::<i64>(0).unwrap()).unwrap()
 }

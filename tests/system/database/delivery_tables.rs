@@ -1,9 +1,9 @@
 use super::{accepting, execute, findings, refusal};
 use chrono::DateTime;
-use outbox_core::{EventName, OutboxOperator, OutboxStore, operate::CatchUp, spi::ClaimRequest};
+use outbox_core::{EventName, OutboxOperator, OutboxStore, spi::ClaimRequest};
 use outbox_seaorm::SeaOrmStore;
 use outbox_tests::{
-    conformance::{BESIDE, request},
+    conformance::{BESIDE, repeating, request},
     database::{Backend, TestDatabase},
     events::placed_many,
     for_each_database, for_each_server,
@@ -76,7 +76,7 @@ async fn a_catch_up_keeps_a_delivery_whose_event_is_purged_meanwhile(database: &
     };
     execute(db, &format!("CREATE TRIGGER purges AFTER DELETE ON outbox_deliveries FOR EACH ROW {action}"))
         .await;
-    let request = CatchUp::new("fax.send", DateTime::UNIX_EPOCH);
+    let request = repeating("fax.send", DateTime::UNIX_EPOCH);
     let error = SeaOrmStore::new(db.clone()).catch_up(&request, "ann", None).await.unwrap_err();
     assert!(error.to_string().contains("a purge keeps deleting the events"), "{error}");
     assert_eq!((before.len(), deliveries(database, "fax.send").await), (3, before));

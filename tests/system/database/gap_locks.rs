@@ -162,7 +162,8 @@ async fn operators_add_no_lock_to_an_open_save(database: &TestDatabase) {
     open.ignored_by("process-again", store.process_again(ids[1], "ann", None)).await.unwrap();
     open.ignored_by("deliveries", Relay::new(store.clone(), router).pass()).await.unwrap();
     let messages: Vec<_> = events.iter().map(|event| event.message_id).collect();
-    let erase = Erase::new("order", "7");
+    let mut erase = Erase::new("order", "7");
+    erase.delete_dead_letters = true;
     assert_eq!(open.ignored_by("erase", store.erase_messages(&erase, &messages)).await.unwrap(), 20);
 }
 

@@ -7,7 +7,7 @@ use super::{
 use outbox_core::{HandlerError, Relay, Router};
 use outbox_seaorm::{HandlerPool, Outbox, SaveError, SeaOrmStore, Tx};
 use outbox_tests::{
-    database::{Backend, TestDatabase, connect},
+    database::{Backend, TestDatabase, behind_pooler, connect},
     entities::Order,
     events::{OrderPlaced, placed_many},
     for_each_database,
@@ -28,6 +28,7 @@ for_each_database! {
     a_dropped_request_loses_no_later_write on [sqlite, postgres],
     a_cancelled_append_commits_all_its_events_or_none on [sqlite, postgres],
     only_a_rollback_ends_the_refusal_of_the_commit on [sqlite, postgres],
+    the_commit_is_also_refused_behind_a_pooler on [postgres],
     an_extended_model_that_is_dropped_during_a_query_does_not_abort_the_process on [sqlite, postgres],
     a_handler_that_cancels_a_save_is_retried on [sqlite, postgres],
     a_save_that_is_repeated_after_its_cancellation_is_not_lost on [sqlite, postgres],
@@ -132,8 +133,17 @@ async fn a_cancelled_append_commits_all_its_events_or_none(database: &TestDataba
 }
 
 async fn only_a_rollback_ends_the_refusal_of_the_commit(database: &TestDatabase) {
+    assert_commits_are_refused(database, &database.url).await;
+}
+
+async fn the_commit_is_also_refused_behind_a_pooler(database: &TestDatabase) {
+    assert_commits_are_refused(database, &format!("{}?statement-cache-capacity=0", behind_pooler(database)))
+        .await;
+}
+
+async fn assert_commits_are_refused(database: &TestDatabase, url: &str) {
     save_forms::create_table(&database.db).await;
-    let db = connect(&database.url, 1).await;
+    let db = connect(url, 1).await;
     for case in ["later save", "failed save", "released", "rolled back"] {
         let tx = db.begin().await.unwrap();
         Order::place(case).save(&tx).await.unwrap();

@@ -184,6 +184,7 @@ async fn a_relay_is_not_working_while_all_of_its_events_wait(database: &TestData
     let config = RelayConfig { program: "worker".to_owned(), ..RelayConfig::default() };
     Relay::new(store.clone(), worker).with_config(config).run(async {}).await.unwrap();
     is_blocked("worker also handles it").await;
+    store.retire("search.index", None, "ann").await.unwrap();
     store.forget_program("worker").await.unwrap();
     until("it works", async || health.is_healthy()).await;
     append(&database.db, &[placed(1)]).await;

@@ -1,7 +1,7 @@
 use outbox_core::{
     AtMostOnce, ErrorClass, HandlerError, MessageContext, OutboxOperator, OutboxRow, OutboxStore,
     OutboxTools, Relay, RelayConfig, Router, RouterBuilder, State, Status,
-    operate::{EffectState, Purge, PurgeTarget},
+    operate::{EffectState, Purge, PurgeTarget, Repeat},
     testing::{MemoryStore, TestRelay},
 };
 use outbox_seaorm::SeaOrmStore;
@@ -10,6 +10,7 @@ use outbox_tests::{
     database::TestDatabase,
     events::{CodeRequested, OrderPlaced, placed, placed_many},
     for_each_database,
+    payments::timed_out,
     running::{Running, fast},
     subject::{Memory, Sql, Subject},
     wait::until,
@@ -28,6 +29,7 @@ enum Call {
     Hangs,
     Panics,
     IsRefused,
+    Fails(fn() -> HandlerError),
     HasNoAnswer,
     FailsAfterItsReceipt,
 }
@@ -63,14 +65,15 @@ async fn charge(
     match call {
         Call::Hangs => std::future::pending().await,
         Call::Panics => panic!("in the middle of the call"),
-        Call::IsRefused => Err(HandlerError::transient("connection refused")),
+        Call::IsRefused => Err(HandlerError::not_sent("connection refused")),
+        Call::Fails(error) => Err(error()),
         Call::HasNoAnswer => Err(HandlerError::uncertain("connection reset")),
         Call::Succeeds | Call::FailsAfterItsReceipt => {
             once.receipt("ch_1 <b>\0");
             if matches!(call, Call::Succeeds) {
                 Ok(())
             } else {
-                Err(HandlerError::transient("the disk is full"))
+                Err(HandlerError::not_sent("the disk is full"))
             }
         }
     }
@@ -119,6 +122,9 @@ async fn each_end_of_a_call(subject: &impl Subject) {
         (Call::Hangs, 1, (EffectState::Uncertain, None)),
         (Call::Panics, 1, (EffectState::Uncertain, None)),
         (Call::HasNoAnswer, 1, (EffectState::Uncertain, None)),
+        (Call::Fails(timed_out), 1, (EffectState::Uncertain, None)),
+        (Call::Fails(|| HandlerError::unavailable("503")), 1, (EffectState::Uncertain, None)),
+        (Call::Fails(|| HandlerError::terminal("400")), 1, (EffectState::Uncertain, None)),
         (Call::FailsAfterItsReceipt, 1, (EffectState::Uncertain, receipt())),
     ] {
         let provider = Provider::with(&[call]);
@@ -194,35 +200,24 @@ async fn records_are_shown_and_purged_with_the_history(database: &TestDatabase) 
 }
 
 #[outbox_tests::test]
-async fn the_provider_is_asked_before_a_call_is_repeated() {
-    type Answer = fn(u32) -> Result<Option<String>, HandlerError>;
-    let cases: [(Answer, _, _); 4] = [
-        (|_| Ok(Some("found".to_owned())), 1, (EffectState::Done, Some("found"))),
-        (|_| Ok(None), 2, (EffectState::Done, Some("ch_1 <b>"))),
-        (|_| Err(HandlerError::uncertain("it can't tell")), 1, (EffectState::Uncertain, None)),
-        (
-            |attempt| {
-                if attempt < 4 { Err(HandlerError::transient("busy")) } else { Ok(Some("late".to_owned())) }
-            },
-            1,
-            (EffectState::Done, Some("late")),
-        ),
-    ];
-    for (answer, calls, expected) in cases {
-        for (first, crashes) in [(Call::Hangs, true), (Call::Hangs, false), (Call::HasNoAnswer, false)] {
-            let (subject, provider) = (Memory::default(), Provider::with(&[first]));
-            if crashes {
-                crash(&subject, &provider).await;
-            } else {
-                subject.append(&[placed(1)]).await;
-            }
-            let ask = move |message: MessageContext| std::future::ready(answer(message.attempt()));
-            let row = finish(&subject, provider.router().ask_provider(ID, ask)).await;
-            let (state, receipt) = effect(&subject, &row).await;
-            assert_eq!((provider.calls(), (state, receipt.as_deref())), (calls, expected), "{first:?}");
-            assert_eq!(class(&row), (state == EffectState::Uncertain).then_some(ErrorClass::Uncertain));
-        }
-    }
+async fn only_a_flag_repeats_a_call_that_has_a_receipt() {
+    let (subject, provider) = (Memory::default(), Provider::with(&[Call::FailsAfterItsReceipt]));
+    subject.append(&[placed(1)]).await;
+    let row = finish(&subject, provider.router()).await;
+    subject.store().replay(row.id, "ann", None).await.unwrap();
+    let row = finish(&subject, provider.router()).await;
+    assert_eq!((provider.calls(), class(&row)), (1, Some(ErrorClass::Uncertain)));
+    assert!(row.last_error.unwrap().1.contains("`--repeat-calls`"));
+    subject.store().replay_repeating(row.id, Repeat::AllCalls, "ann", None).await.unwrap();
+    assert_eq!((finish(&subject, provider.router()).await.status, provider.calls()), (Status::Dispatched, 2));
+}
+
+#[outbox_tests::test]
+async fn an_event_that_does_not_decode_is_not_uncertain() {
+    let (subject, mut event) = (Memory::default(), placed(1));
+    event.payload = "[]".to_owned();
+    subject.append(&[event]).await;
+    assert_eq!(class(&finish(&subject, Provider::default().router()).await), Some(ErrorClass::Decode));
 }
 
 /// The operator sees a dead letter of another class, and can't know that a call was made.
@@ -252,33 +247,29 @@ async fn a_provider_that_hangs_does_not_turn_a_backlog_into_dead_letters() {
     assert!((10..100).contains(&provider.calls()), "{}", provider.calls());
 }
 
+/// The policy of a layer that retries each error, up to this many times.
+#[derive(Clone)]
+pub(super) struct Again(pub(super) u32);
+
+impl<Q: Clone, A, E> tower::retry::Policy<Q, A, E> for Again {
+    type Future = std::future::Ready<()>;
+
+    fn retry(&mut self, _: &mut Q, result: &mut Result<A, E>) -> Option<Self::Future> {
+        self.0 = self.0.checked_sub(1).filter(|_| result.is_err())?;
+        Some(std::future::ready(()))
+    }
+
+    fn clone_request(&mut self, request: &Q) -> Option<Q> {
+        Some(request.clone())
+    }
+}
+
 #[outbox_tests::test]
 async fn a_layer_that_retries_repeats_no_call() {
-    #[derive(Clone)]
-    struct Again(u32);
-    impl<Q: Clone, A, E> tower::retry::Policy<Q, A, E> for Again {
-        type Future = std::future::Ready<()>;
-
-        fn retry(&mut self, _: &mut Q, result: &mut Result<A, E>) -> Option<Self::Future> {
-            self.0 = self.0.checked_sub(1).filter(|_| result.is_err())?;
-            Some(std::future::ready(()))
-        }
-
-        fn clone_request(&mut self, request: &Q) -> Option<Q> {
-            Some(request.clone())
-        }
-    }
-    let (subject, provider) = (Memory::default(), Provider::with(&[Call::IsRefused, Call::HasNoAnswer]));
+    let (subject, provider) = (Memory::default(), Provider::with(&[Call::IsRefused, Call::Fails(timed_out)]));
     subject.append(&[placed(1)]).await;
     let row = finish(&subject, provider.router().layer(tower::retry::RetryLayer::new(Again(5)))).await;
     assert_eq!((class(&row), row.attempts, provider.calls()), (Some(ErrorClass::Uncertain), 1, 2));
-}
-
-#[test]
-fn only_a_handler_with_the_argument_can_ask() {
-    let router = Router::builder().on(ID, |_: OrderPlaced| async { Ok::<_, HandlerError>(()) });
-    let error = router.ask_provider(ID, |_| async { Ok(None) }).build().unwrap_err().to_string();
-    assert!(error.contains("is for a handler with the argument `AtMostOnce`"), "{error}");
 }
 
 /// Replays of many rows leave out the class `uncertain`.

@@ -24,5 +24,11 @@ mod sets;
 /// Effects that mustn't repeat, and their receipts.
 mod at_most_once;
 
+/// Calls to providers whose results are stored.
+mod steps;
+
 /// Warnings about handlers that can lose their order, and about payloads that change.
 mod warnings;
+
+/// Values and secrets are removed from errors before they are stored or logged.
+mod masks;

@@ -10,7 +10,8 @@ async fn the_key_of_each_row_that_is_left_out_is_logged(database: &TestDatabase)
     db.execute_unprepared(&format!("INSERT INTO seats (hall, number, taken) VALUES {}", rows.join(", ")))
         .await
         .unwrap();
-    let seats = Backfill::new("seats", |row: &seats::Model, _| assert!(row.number % 2 == 0, "odd seat"));
+    let seats = Backfill::new("seats", |row: &seats::Model, _| assert!(row.number % 2 == 0, "odd seat"))
+        .deliver_to_all();
     seats.start(db).await.unwrap();
     let options = StartOptions::new().router(|router| router.discover_only([])).backfill(seats);
     options.test_relay(db).await.unwrap().drain().await;

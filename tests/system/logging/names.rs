@@ -4,16 +4,17 @@ use std::process::Command;
 
 const MUSIC: TableNames = TableNames::new().prefix("music_");
 const FILMS: TableNames = TableNames::new().prefix("films_");
+const BOOKS: TableNames = TableNames::new().prefix("books_");
 const RACES: TableNames = TableNames::new().prefix("races_");
 
 macro_rules! entities {
-    ($($module:ident $table:literal $name:literal $tables:expr;)+) => { $(
+    ($($module:ident $(($schema:literal))? $table:literal $name:literal $tables:expr;)+) => { $(
         mod $module {
             use super::{Change, EventBuffer, on_save};
             use sea_orm::entity::prelude::*;
 
             #[derive(Clone, Debug, PartialEq, DeriveEntityModel)]
-            #[sea_orm(table_name = $table)]
+            #[sea_orm($(schema_name = $schema,)? table_name = $table)]
             pub(super) struct Model {
                 #[sea_orm(primary_key)]
                 pub id: i32,
@@ -22,7 +23,8 @@ macro_rules! entities {
             #[derive(Copy, Clone, Debug, EnumIter, DeriveRelation)]
             pub(super) enum Relation {}
 
-            #[on_save(entity = Entity, name = $name, tables = $tables)]
+            // Another test counts the schemas in which a start looks for cascades.
+            #[on_save(entity = Entity, name = $name, tables = $tables, accept_cascades)]
             fn events(_: Change<'_, Model>, _: &mut EventBuffer<Model>) {}
         }
     )+ };
@@ -33,6 +35,9 @@ entities! {
     copied "singles" "album" super::MUSIC;
     track "tracks" "track" super::MUSIC;
     same_table "tracks" "track" super::MUSIC;
+    with_schema ("main") "tracks" "track" super::MUSIC;
+    book "books" "book" super::BOOKS;
+    archived ("archive") "books" "book" super::BOOKS;
     other_outbox "race_tracks" "track" super::RACES;
     film "films" "note" super::FILMS;
 }
@@ -65,6 +70,39 @@ async fn two_tables_of_one_outbox_with_the_same_name_are_a_risk() {
     assert_eq!(refusal(on(MUSIC).accept_risk("duplicate-name:album")).await, None);
     assert!(refusal(on(MUSIC).accept_risk("album")).await.unwrap().contains("the code and the subject"));
     assert!(refusal(on(FILMS)).await.unwrap().contains("duplicate-name:note: the tables films, notes have"));
+    assert!(refusal(on(BOOKS)).await.unwrap().contains("duplicate-name:book: the tables"));
+}
+
+mod lap {
+    use sea_orm::entity::prelude::*;
+
+    #[derive(Clone, Debug, PartialEq, DeriveEntityModel)]
+    #[sea_orm(table_name = "laps")]
+    pub(super) struct Model {
+        #[sea_orm(primary_key)]
+        pub id: i32,
+    }
+
+    #[derive(Copy, Clone, Debug, EnumIter, DeriveRelation)]
+    pub(super) enum Relation {}
+
+    impl ActiveModelBehavior for ActiveModel {}
+
+    impl outbox_seaorm::OutboxEntity for Entity {
+        const NAME: &'static str = "track";
+        const TABLES: outbox_seaorm::TableNames = super::RACES;
+    }
+}
+
+#[outbox_tests::test]
+async fn an_entity_without_a_macro_is_checked_from_its_first_event_on() {
+    let db = connect("sqlite::memory:", 1).await;
+    RACES.migrate(&db).await.unwrap();
+    db.get_schema_builder().register(lap::Entity).apply(&db).await.unwrap();
+    let event = outbox_tests::events::OrderShipped { carrier: "DHL".into() };
+    lap::ActiveModel { id: sea_orm::Set(1) }.raising(event).insert(&db).await.unwrap();
+    let error = refusal(StartOptions::new().tables(RACES)).await.unwrap();
+    assert!(error.contains("duplicate-name:track: the tables laps, race_tracks have"), "{error}");
 }
 
 /// It runs itself again, with the line that the error has printed.

@@ -52,7 +52,7 @@ async fn the_occurrences_that_downtime_has_skipped_are_counted() {
     let (log, _guard) = Log::start(Level::WARN);
     let relay = relay(&MemoryStore::default(), schedule("0 * * * *"));
     // 10:00 was stored, and 14:00 runs in its place.
-    for at in ["01 09:50", "01 14:05", "01 15:00"] {
+    for at in ["01 09:50", "01 14:05", "01 14:05", "01 15:00"] {
         relay.pass_at(Some(time(at))).await.unwrap();
     }
     let lines = lines_with(&log, "were skipped");

@@ -17,12 +17,12 @@ use opentelemetry_sdk::{
 use outbox_core::{
     Batch, Envelope, EventMetadata, HandlerError, MessageContext, OutboxOperator, Relay, RelayConfig, Router,
     RouterBuilder,
-    operate::CatchUp,
     otel::{Propagation, propagate},
     publish::Publication,
     testing::{Inspect, MemoryBroker, MemoryStore, TestRelay},
 };
 use outbox_tests::{
+    conformance::repeating,
     database::TestDatabase,
     events::{NoteTaken, OrderPlaced, placed},
     for_each_database,
@@ -219,7 +219,7 @@ async fn catch_up(relay: &TestRelay<impl Inspect + OutboxOperator + Clone>) {
         .unwrap();
     relay
         .store()
-        .catch_up(&CatchUp::new("tests.handle", chrono::DateTime::UNIX_EPOCH), "ann", None)
+        .catch_up(&repeating("tests.handle", chrono::DateTime::UNIX_EPOCH), "ann", None)
         .await
         .unwrap();
 }

@@ -24,3 +24,6 @@ mod backup;
 
 /// The data of one customer is on no other customer's rows, and a typo doesn't hide it.
 mod one_customer;
+
+/// An erasure deletes one person's events, and loses no one else's work.
+mod erase;

@@ -53,9 +53,10 @@ async fn an_open_circuit_copies_no_error_and_the_outage_still_shows_its_cause(da
 #[outbox_tests::test]
 async fn the_error_of_a_batch_is_stored_only_if_its_events_have_one_aggregate() {
     for fail in [HandlerError::unavailable, HandlerError::uncertain] {
-        for (second_customer, quoted) in [("1", 2), ("2", 0)] {
+        for (second_customer, quoted) in [(("1", "acme"), 2), (("2", "acme"), 0), (("1", "zeta"), 0)] {
             let store = MemoryStore::default();
-            let events = ["1", second_customer].map(|id| placed(1).with_aggregate("customer", id));
+            let events = [("1", "acme"), second_customer]
+                .map(|(id, tenant)| placed(1).with_aggregate("customer", id).with_header("tenant", tenant));
             store.append_envelopes(&events).unwrap();
             let send = move |_: Batch<OrderPlaced>| async move { Err::<(), _>(fail("cannot send to <1>")) };
             let router = Router::builder().on_batch("mail.send", 9, send).build().unwrap();
@@ -95,5 +96,6 @@ async fn erase_warns_and_suggests_if_nothing_matches(database: &TestDatabase) {
             .contains("white space")
     );
     assert_eq!(database.count("outbox").await, 2);
+    outbox(database, &["skip", "1", "--yes"]).await.success();
     assert_eq!(outbox(database, &["erase", "--aggregate", "customer/a7", "--yes"]).await.success().err, "");
 }

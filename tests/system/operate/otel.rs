@@ -20,6 +20,7 @@ use outbox_tests::{
     wait::until,
 };
 use outbox_web::{Console, Operator};
+use sea_orm::ConnectionTrait;
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -334,6 +335,10 @@ async fn the_console_serves_the_metrics_of_a_monitor() {
         Sql::new(&database).append(&[event]).await;
         Relay::new(store.clone(), mixed()).pass().await.unwrap();
     }
+    // No retry may fall due between the two reads.
+    let later = "'2100-01-01T00:00:00.000000+00:00'";
+    let postpone = format!("UPDATE outbox SET available_at = {later}, turn_at = {later} WHERE id = 2");
+    database.db.execute_unprepared(&postpone).await.unwrap();
     announce(&database, "shop-1", &["tests.handle"]).await;
     let collected = Collected::new();
     let metrics = Metrics::new(&collected.provider.meter("outbox"));

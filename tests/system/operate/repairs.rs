@@ -1,10 +1,10 @@
-//! Catch-ups, replays and erasures where they meet crashes, skips and purges.
+//! Catch-ups and replays where they meet crashes, skips and purges.
 
 use chrono::DateTime;
 use outbox_core::{
     AtMostOnce, ErrorClass, HandlerError, OutboxOperator, OutboxStore, Relay, RelayConfig, Router,
     RouterBuilder, RowId,
-    operate::{CatchUp, EffectState, Omission},
+    operate::{EffectState, Erase, Omission},
     spi::catch_up::{Job, Step},
     testing::MemoryStore,
 };
@@ -14,6 +14,7 @@ use outbox_seaorm::{
 };
 use outbox_tests::{
     command::outbox,
+    conformance::repeating,
     database::TestDatabase,
     events::{OrderPlaced, placed, placed_many},
     for_each_database,
@@ -36,7 +37,6 @@ for_each_database! {
     a_catch_up_without_relays_repeats_no_dead_letter_that_may_be_overtaken,
     a_catch_up_that_leaves_out_an_event_names_it_and_fails,
     a_catch_up_that_was_interrupted_is_reported_and_ended_by_the_next_one,
-    erase_asks_and_deletes_an_aggregate_from_all_tables,
 }
 
 /// The handlers that were called.
@@ -146,7 +146,7 @@ async fn dead_letter(database: &TestDatabase) -> RowId {
 async fn a_catch_up_names_a_dead_letter_that_the_handler_has_not_had(database: &TestDatabase) {
     let (id, store) = (dead_letter(database).await, SeaOrmStore::new(database.db.clone()));
     announce(database, "shop-1", &["tests.pay"]).await;
-    let request = CatchUp::new("tests.pay", DateTime::UNIX_EPOCH);
+    let request = repeating("tests.pay", DateTime::UNIX_EPOCH);
     assert_eq!(store.catch_up(&request, "ann", None).await.unwrap().left_out.rows, [(id, Omission::Dead)]);
     store.replay(id, "ann", None).await.unwrap();
     assert!(store.catch_up(&request, "ann", None).await.unwrap().is_complete());
@@ -160,7 +160,7 @@ async fn a_catch_up_without_relays_repeats_no_dead_letter_that_may_be_overtaken(
         "UPDATE outbox SET status = 'dispatched', finished_at = created_at WHERE ordering_key IS NULL";
     database.db.execute_unprepared(dispatch).await.unwrap();
     outbox(database, &["purge", "--older-than", "0s", "--yes"]).await.success();
-    let mut request = CatchUp::new("tests.render", DateTime::UNIX_EPOCH);
+    let mut request = repeating("tests.render", DateTime::UNIX_EPOCH);
     request.dry_run = true;
     announce(database, "shop-1", &["tests.render"]).await;
     assert_eq!(store.catch_up(&request, "ann", None).await.unwrap().events, 1);
@@ -172,11 +172,11 @@ async fn a_catch_up_without_relays_repeats_no_dead_letter_that_may_be_overtaken(
 async fn a_catch_up_that_leaves_out_an_event_names_it_and_fails(database: &TestDatabase) {
     handed_over(database).await;
     outbox(database, &["skip", &deliveries(database, "fax.send").await[1], "--yes"]).await.success();
-    let catch_up = ["catch-up", "--handler", "fax.send", "--since", "7d"];
+    let catch_up = ["catch-up", "--handler", "fax.send", "--since", "7d", "--repeat"];
     let counted = outbox(database, &[&catch_up[..], &["--dry-run"]].concat()).await.success();
     assert!(counted.out.contains("; left out: row 2 (skipped)\n"), "{counted:?}");
     let ended = outbox(database, &[&catch_up[..], &["--yes", "--json"]].concat()).await;
-    assert_eq!(ended.json()["left_out_rows"], json!([{ "id": 2, "reason": "skipped" }]));
+    assert_eq!(ended.json()["left_out_rows"], json!([{ "id": "2", "reason": "skipped" }]));
     ended.failed(1, "1 event left out");
 
     let store = SeaOrmStore::new(database.db.clone());
@@ -193,7 +193,7 @@ async fn a_catch_up_that_leaves_out_an_event_names_it_and_fails(database: &TestD
         now: None,
     };
     store.announce(&announcement).await.unwrap();
-    for confirmed in [&["--yes"][..], &[]] {
+    for confirmed in [&["--yes"][..], &["--until", "0s"]] {
         let again = [&["publish-again", "--publication", "fax.send", "--since", "7d"], confirmed].concat();
         outbox(database, &again).await.failed(1, "left out, although still kept: row 2 (skipped)");
     }
@@ -202,7 +202,7 @@ async fn a_catch_up_that_leaves_out_an_event_names_it_and_fails(database: &TestD
 /// Makes the first step of a catch-up, as a command does before it is killed.
 async fn interrupt(store: &impl OutboxOperator, handler: &str) {
     let future = DateTime::from_timestamp(4_000_000_000, 0).unwrap();
-    store.catch_up(&CatchUp::new(handler, future), "ann", None).await.unwrap();
+    store.catch_up(&repeating(handler, future), "ann", None).await.unwrap();
     let job = Job::new(handler, DateTime::UNIX_EPOCH, "ann");
     let mut step = Step::new(job, &store.control(None).await.unwrap(), None);
     step.rows = 1;
@@ -221,7 +221,7 @@ async fn a_catch_up_that_was_interrupted_is_reported_and_ended_by_the_next_one(d
         findings.iter().any(|finding| finding.code == "catch-up-unfinished")
     };
     assert_eq!((deliveries(database, "ledger.book").await.len(), is_reported().await), (1, true));
-    store.catch_up(&CatchUp::new("ledger.book", options.now.unwrap()), "bob", None).await.unwrap();
+    store.catch_up(&repeating("ledger.book", options.now.unwrap()), "bob", None).await.unwrap();
     assert_eq!((deliveries(database, "ledger.book").await.len(), is_reported().await), (3, false));
 }
 
@@ -248,23 +248,43 @@ async fn a_relay_finishes_a_catch_up_whose_command_was_killed() {
     assert_eq!(*got.lock().unwrap(), first);
 }
 
-async fn erase_asks_and_deletes_an_aggregate_from_all_tables(database: &TestDatabase) {
-    handed_over(database).await;
-    let counts = async || {
-        let [events, deliveries, attempts] = ["outbox", "outbox_deliveries", "outbox_delivery_attempts"];
-        [database.count(events).await, database.count(deliveries).await, database.count(attempts).await]
+#[outbox_tests::test(start_paused = true)]
+async fn a_delivery_that_finishes_soon_does_not_prevent_a_catch_up_of_a_part_of_its_key() {
+    let store = MemoryStore::default();
+    let index = async |_: OrderPlaced| {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        Ok::<_, HandlerError>(())
     };
-    outbox(database, &["erase", "--aggregate", "customer"]).await.failed(2, "needs a type and an id");
-    let erase = ["erase", "--aggregate", "customer/1"];
-    outbox(database, &erase)
-        .await
-        .failed(1, "deletes 1 event of customer/1, with 1 that some handler hasn't had");
-    assert_eq!(counts().await, [3, 5, 2]);
-    let json = outbox(database, &[&erase[..], &["--yes", "--json"]].concat()).await.success().json();
-    assert_eq!(json, json!({ "dry_run": false, "count": 1, "undelivered": 1, "left": [] }));
-    assert_eq!(counts().await, [2, 3, 1]);
-    // A delivery that succeeds is deleted, and leaves its attempts.
-    database.db.execute_unprepared("DELETE FROM outbox_deliveries WHERE status = 'dead'").await.unwrap();
-    outbox(database, &["erase", "--aggregate", "customer/2", "--yes"]).await.success();
-    assert_eq!(counts().await, [1, 1, 0]);
+    let router = Router::builder().on("tests.index", index).independent("*").build().unwrap();
+    let relay = Running::start(Relay::new(store.clone(), router));
+    store.append_envelopes(&[1, 2].map(|order| placed(order).with_ordering_key("k"))).unwrap();
+    until("both are handed over", async || store.deliveries().len() == 2).await;
+    let mut request = repeating("tests.index", DateTime::UNIX_EPOCH);
+    request.until = store.rows()[1].finished_at;
+    assert_eq!(store.catch_up(&request, "ann", None).await.unwrap().events, 2);
+    relay.stop().await;
+}
+
+#[outbox_tests::test(start_paused = true)]
+async fn an_erasure_leaves_a_catch_up_its_events() {
+    let (store, calls) = (MemoryStore::default(), Calls::default());
+    let counted = calls.clone();
+    let index = move |_: OrderPlaced| {
+        counted.add("index");
+        std::future::ready(Ok::<_, HandlerError>(()))
+    };
+    let router = Router::builder().on("tests.index", index).build().unwrap();
+    let relay = Running::start(Relay::new(store.clone(), router));
+    store.append_envelopes(&[1, 2, 3].map(|order| placed(order).with_aggregate("customer", "7"))).unwrap();
+    until("the events are dispatched", async || store.rows().iter().all(|row| row.finished_at.is_some()))
+        .await;
+    interrupt(&store, "tests.index").await;
+
+    let mut request = Erase::new("customer", "7");
+    let error = store.erase(&request).await.unwrap_err();
+    assert!(error.to_string().contains("an unfinished catch-up"), "{error}");
+    request.wait = Duration::from_hours(1);
+    assert_eq!(store.erase(&request).await.unwrap().events, 3);
+    relay.stop().await;
+    assert_eq!(calls.of("index"), 6);
 }

@@ -418,6 +418,27 @@ fn tests_named_in_the_design_pages_exist() {
 }
 
 #[test]
+fn the_list_of_statics_is_complete() {
+    let page = fs::read_to_string(root().join("DECISIONS.md")).unwrap();
+    let (mut count, mut missing) = (0, Vec::new());
+    // The conformance suite and the macros aren't part of a service's process.
+    let crates = PUBLISHED.iter().filter(|name| !["outbox-conformance", "outbox-derive"].contains(name));
+    for file in crates.flat_map(|name| files(&format!("{name}/src"), &[".rs"])) {
+        let lines = file.text.lines().map(str::trim_start).filter(|line| !line.starts_with("//"));
+        let declarations = lines.filter_map(|line| line.split_once("static "));
+        let declarations = declarations.filter(|(start, _)| start.is_empty() || start.ends_with(' '));
+        for (name, _) in declarations.filter_map(|(_, rest)| rest.split_once(':')) {
+            count += 1;
+            if !page.lines().any(|row| row.contains(&file.path) && row.contains(&format!("`{name}`"))) {
+                missing.push(format!("{}: {name}", file.path));
+            }
+        }
+    }
+    assert!(count > 30, "only {count} statics were found");
+    none("statics that DECISIONS.md doesn't list", &missing);
+}
+
+#[test]
 fn the_workflow_runs_each_check_before_a_release() {
     let read = |path| fs::read_to_string(root().join(path)).unwrap();
     let (script, workflow) = (read("scripts/checks.sh"), read(".github/workflows/ci.yml"));

@@ -2,7 +2,7 @@ use super::{
     create_wares, execute, take_events, ware,
     ware::{ActiveModel, Column, Entity, Model},
 };
-use outbox_seaorm::{SaveError, WithEvents};
+use outbox_seaorm::{SaveError, WithEvents, without_events};
 use outbox_tests::{
     database::{Backend, TestDatabase, count},
     for_each_database,
@@ -20,6 +20,7 @@ for_each_database! {
     a_clause_acts_only_on_a_conflict_in_its_target,
     a_clause_that_mysql_would_not_follow_is_refused on [mysql],
     concurrent_upserts_without_a_unique_index_insert_one_row on [postgres, mysql], // SQLite has one writer.
+    concurrent_imports_without_a_unique_index_insert_one_row on [postgres, mysql],
 }
 
 /// Creates the table with a unique index on the `sku` of the rows that meet a condition.
@@ -169,4 +170,32 @@ async fn concurrent_upserts_without_a_unique_index_insert_one_row(database: &Tes
         assert_eq!(take_events(database).await, ["+1", "1>2"], "{isolation:?}");
         execute(db, "DELETE FROM wares").await;
     }
+}
+
+async fn concurrent_imports_without_a_unique_index_insert_one_row(database: &TestDatabase) {
+    let db = &database.db;
+    create_wares(database, "tenant INT").await;
+    let upsert =
+        |price| Entity::insert_with_events([ware("a", price)]).on_conflict([Column::Sku], [Column::Price]);
+    let first = db.begin().await.unwrap();
+    without_events(upsert(1).exec(&first)).await.unwrap();
+    let has_ended = Cell::new(false);
+    let second = async {
+        without_events(upsert(2).exec(db)).await.unwrap();
+        has_ended.set(true);
+    };
+    let commit = async {
+        let is_idle = async || has_ended.get() || database.waiting_sessions().await > 0;
+        until("the second upsert waits or has ended", is_idle).await;
+        first.commit().await.unwrap();
+    };
+    tokio::join!(Box::pin(second), commit);
+    assert_eq!(database.count("wares").await, 1);
+
+    // An import needs no tables of the outbox.
+    execute(db, "DROP TABLE outbox_keys").await;
+    let tx = db.begin().await.unwrap();
+    without_events(upsert(3).exec(&tx)).await.unwrap();
+    tx.commit().await.unwrap();
+    assert_eq!((database.count("wares").await, database.count("wares WHERE price = 3").await), (1, 1));
 }

@@ -2,7 +2,7 @@ use super::{
     bin::{ActiveModel, Column, Entity},
     create_wares, execute, ware,
 };
-use outbox_seaorm::{WithEvents, without_events};
+use outbox_seaorm::{MessageId, WithEvents, without_events};
 use outbox_tests::{
     database::{Backend, TestDatabase},
     for_each_database,
@@ -20,7 +20,10 @@ for_each_database! {
     upserts_in_several_calls_do_not_deadlock_behind_a_common_lock on [postgres, mysql], // SQLite has one writer.
     values_see_the_table_as_it_was_before_the_update,
     filters_see_the_table_as_it_was_before_the_write,
-    too_many_rows_for_a_subquery_on_their_own_table_are_refused,
+    too_many_rows_for_an_expression_that_can_read_their_table_are_refused,
+    a_write_of_many_keys_locks_no_other_row on [mysql], // The others lock no row that they only scan.
+    a_view_of_another_schema_counts_only_if_it_is_named on [postgres, mysql],
+    many_rows_of_a_view_with_a_join_are_updated on [mysql], // The others can't update such a view.
     a_model_that_omits_an_updated_column_is_the_only_one_written_alone,
     upserts_of_differing_sizes_share_their_prepared_statements on [postgres],
 }
@@ -119,19 +122,79 @@ async fn filters_see_the_table_as_it_was_before_the_write(database: &TestDatabas
     assert_eq!((database.count("bins").await, database.count("outbox").await), (0, 600));
 }
 
-async fn too_many_rows_for_a_subquery_on_their_own_table_are_refused(database: &TestDatabase) {
+async fn too_many_rows_for_an_expression_that_can_read_their_table_are_refused(database: &TestDatabase) {
     // Each key has two values.
     fill_bins(database, 5_001).await;
     execute(&database.db, "CREATE TABLE deliveries (amount INT); INSERT INTO deliveries VALUES (1)").await;
+    execute(&database.db, "CREATE VIEW totals AS SELECT MIN(stock) AS amount FROM bins").await;
+    let mut refused = vec![(LEAST_STOCK, "its own table"), ("(SELECT amount FROM totals)", "totals")];
+    let function = match database.backend {
+        Backend::Postgres => Some("STABLE LANGUAGE sql AS 'SELECT MIN(stock) FROM bins'"),
+        Backend::MySql => Some("READS SQL DATA RETURN (SELECT MIN(stock) FROM bins)"),
+        Backend::Sqlite => None,
+    };
+    if let Some(function) = function {
+        execute(&database.db, &format!("CREATE FUNCTION lowest() RETURNS int {function}")).await;
+        refused.push(("LOWEST()", "lowest"));
+    }
     let add = |amount: &str| {
         let update = Entity::update_with_events()
             .col_expr(Column::Stock, Expr::cust(format!("bins.stock + {amount}")));
         without_events(update.exec(&database.db))
     };
-    let error = add(LEAST_STOCK).await.map(drop).unwrap_err().to_string();
-    assert!(error.contains("at most 5000 rows") && error.contains("query first"), "{error}");
-    assert_eq!(add("(SELECT amount FROM deliveries)").await.unwrap().len(), 5_001);
+    for (amount, reason) in refused {
+        let error = add(amount).await.map(drop).expect_err(amount).to_string();
+        assert!(
+            ["at most 5000 rows", "query first", reason].iter().all(|part| error.contains(part)),
+            "{error}"
+        );
+    }
+    assert_eq!(add("(SELECT MAX(amount) FROM deliveries)").await.unwrap().len(), 5_001);
     assert_eq!(database.count("bins WHERE stock = number + 11").await, 5_001);
+}
+
+async fn a_view_of_another_schema_counts_only_if_it_is_named(database: &TestDatabase) {
+    let db = &database.db;
+    fill_bins(database, 5_001).await;
+    execute(db, "CREATE TABLE arrivals (amount INT); INSERT INTO arrivals VALUES (1)").await;
+    // On MySQL, all tests share the names of schemas.
+    let schema = format!("reports_{}", MessageId::new().as_uuid().simple());
+    execute(db, &format!("CREATE SCHEMA {schema}; CREATE VIEW {schema}.arrivals AS SELECT 2 AS amount"))
+        .await;
+    let add_from = |table: &str| {
+        let stock = Expr::cust(format!("stock + (SELECT amount FROM {table})"));
+        without_events(Entity::update_with_events().col_expr(Column::Stock, stock).exec(db))
+    };
+    let (of_view, of_table) = (add_from(&format!("{schema}.arrivals")).await, add_from("arrivals").await);
+    execute(db, &format!("DROP VIEW {schema}.arrivals; DROP SCHEMA {schema}")).await;
+    assert!(of_view.map(drop).unwrap_err().to_string().contains("view or function arrivals"));
+    assert_eq!(of_table.unwrap().len(), 5_001);
+}
+
+async fn many_rows_of_a_view_with_a_join_are_updated(database: &TestDatabase) {
+    fill_bins(database, 600).await;
+    let view = "RENAME TABLE bins TO all_bins; CREATE TABLE aisles (id INT PRIMARY KEY);
+        INSERT INTO aisles SELECT DISTINCT aisle FROM all_bins;
+        CREATE VIEW bins AS SELECT aisle, number, stock FROM all_bins JOIN aisles ON id = aisle";
+    execute(&database.db, view).await;
+    let update = Entity::update_with_events().col_expr(Column::Stock, Expr::cust("stock + (NOW() > 0)"));
+    assert_eq!(update.exec(&database.db).await.unwrap().len(), 600);
+    assert_eq!(database.count("all_bins WHERE stock = number + 11").await, 600);
+}
+
+/// For so many keys, the server would rather scan the table.
+async fn a_write_of_many_keys_locks_no_other_row(database: &TestDatabase) {
+    let db = &database.db;
+    fill_bins(database, 6_000).await;
+    execute(db, "ANALYZE TABLE bins").await;
+    let other = db.begin().await.unwrap();
+    execute(&other, "UPDATE bins SET stock = 0 WHERE aisle = 850 AND number = 5950").await;
+    let first_aisles = || Expr::cust("aisle < 700 AND NOW() > 0");
+    let tx = db.begin().await.unwrap();
+    execute(&tx, "SET innodb_lock_wait_timeout = 1").await;
+    let update = Entity::update_with_events().col_expr(Column::Stock, 1.into()).filter(first_aisles());
+    assert_eq!(without_events(update.exec(&tx)).await.unwrap().len(), 4_900);
+    execute(&tx, "SET innodb_lock_wait_timeout = DEFAULT").await;
 }
 
 async fn a_model_that_omits_an_updated_column_is_the_only_one_written_alone(database: &TestDatabase) {

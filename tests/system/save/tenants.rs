@@ -132,18 +132,20 @@ async fn a_trigger_selects_the_tenant(database: &TestDatabase) {
 
 async fn a_trigger_that_finds_no_single_tenant_selects_no_row(database: &TestDatabase) {
     // The session has no tenant; the tenant depends on a column that the model lacks; the entity lacks a required column.
-    for (assignment, shop, sku) in [
-        ("NULL", "", "b"),
-        ("length(NEW.name)", "", "a"),
-        ("length(NEW.name)", "", "b"),
-        ("2", "NOT NULL", "b"),
+    for (assignment, tenant, shop, sku) in [
+        ("NULL", "NOT NULL", "", "b"),
+        ("length(NEW.name)", "NOT NULL", "", "a"),
+        ("length(NEW.name)", "NOT NULL", "", "b"),
+        ("length(NEW.name)", "NULL", "", "b"),
+        ("length(NEW.name)", "NOT NULL DEFAULT 1", "", "b"),
+        ("2", "NOT NULL", "NOT NULL", "b"),
     ] {
-        create_wares(database, &format!("tenant INT NOT NULL, shop INT {shop}, UNIQUE (tenant, sku)")).await;
+        create_wares(database, &format!("tenant INT {tenant}, shop INT {shop}, UNIQUE (tenant, sku)")).await;
         let rows = "(1, 'a', 'x', 0, 0), (2, 'a', 'xx', 0, 0), (1, 'b', 'x', 0, 0)";
         execute(&database.db, &format!("INSERT INTO wares (tenant, sku, name, price, shop) VALUES {rows}"))
             .await;
         add_trigger(database, &format!("tenant = {assignment}")).await;
-        upsert(&database.db, &[partial(sku, 1)]).await.expect_err(assignment);
+        upsert(&database.db, &[partial(sku, 1)]).await.expect_err(&format!("{assignment}, {tenant}"));
         assert_eq!(database.count("wares WHERE price = 0").await, 3);
     }
 }

@@ -37,8 +37,8 @@ macro_rules! with_cases {
             a_handler_that_runs_nowhere_delays_no_purge_and_stays_retired,
             a_handler_that_runs_nowhere_stops_no_schedule,
             a_wrong_former_id_is_refused_although_another_worker_started_first,
-            handlers_of_one_event_on_both_sides_of_consume_are_reported,
-            a_handler_that_keeps_an_old_version_is_reported,
+            handlers_of_one_event_on_both_sides_of_consume_are_refused,
+            a_handler_that_keeps_an_old_version_is_refused,
             handlers_that_another_worker_can_reorder_are_reported,
             a_schedule_that_waits_for_a_missing_handler_is_reported,
             two_expressions_of_one_schedule_are_reported,
@@ -122,8 +122,12 @@ async fn findings(store: &impl OutboxTools, code: &str) -> Vec<Finding> {
     found.into_iter().filter(|finding| finding.code == code).collect()
 }
 
+/// Returns the warnings, or the error of a start that is refused.
 async fn warnings(site: &Site, options: StartOptions) -> String {
-    let warnings = options.warnings(connection(site)).await.unwrap();
+    let warnings = match options.warnings(connection(site)).await {
+        Ok(warnings) => warnings,
+        Err(refusal) => return format!("refused: {refusal}"),
+    };
     warnings.iter().map(|warning| format!("{}: {warning}", warning.code())).collect::<Vec<_>>().join("\n")
 }
 
@@ -173,6 +177,11 @@ pub(super) async fn a_handler_gets_the_events_from_before_its_worker_has_started
     assert_eq!(listed, [("ledger.copy", true, false), (LEDGER, false, false), (MAIL, false, true)]);
     // They don't belong to the program that has registered them.
     stop([mail]).await;
+    assert_names(
+        &own(site).forget_program("mail").await.unwrap_err().to_string(),
+        &["only mail has mail.refund;"],
+    );
+    own(site).retire(MAIL, None, "ann").await.unwrap();
     own(site).forget_program("mail").await.unwrap();
     let ledger = worker(site, "ledger", options()).await;
     for id in [LEDGER, "books.keep"] {
@@ -247,14 +256,14 @@ pub(super) async fn a_wrong_former_id_is_refused_although_another_worker_started
     assert_names(&error.to_string(), &["did you mean"]);
 }
 
-pub(super) async fn handlers_of_one_event_on_both_sides_of_consume_are_reported(site: &Site) {
-    let (calls, broker, log) = (Calls::default(), MemoryBroker::default(), Log::of_all_threads());
+pub(super) async fn handlers_of_one_event_on_both_sides_of_consume_are_refused(site: &Site) {
+    let (calls, broker) = (Calls::default(), MemoryBroker::default());
     let consuming =
         |ids, listed: &str| calls.build(ids).consume(broker.subscribe("shop", "orders"), [listed]);
     for listed in ["mail.*", MAIL] {
         assert_names(
             &warnings(site, consuming(BOTH, listed)).await,
-            &["two-sources", MAIL, LEDGER, "`consume`"],
+            &["refused", "two-sources:orders.order-placed", MAIL, LEDGER, "`consume`"],
         );
         assert_names(
             &warnings(site, consuming(BOTH, listed).only_handlers("ledger", [LEDGER])).await,
@@ -268,17 +277,17 @@ pub(super) async fn handlers_of_one_event_on_both_sides_of_consume_are_reported(
         let publishing = consuming(&[MAIL], listed).router(|router| router.publish(publication(&broker)));
         assert_eq!(warnings(site, publishing).await.is_empty(), listed == MAIL);
     }
-    stop([start(site, consuming(BOTH, MAIL)).await]).await;
-    assert_eq!(log.text().matches("two-sources").count(), 1);
+    consuming(BOTH, MAIL).start(connection(site)).await.unwrap_err();
+    stop([start(site, consuming(BOTH, MAIL).accept_risk("two-sources:orders.*")).await]).await;
 }
 
-pub(super) async fn a_handler_that_keeps_an_old_version_is_reported(site: &Site) {
+pub(super) async fn a_handler_that_keeps_an_old_version_is_refused(site: &Site) {
     let options = || Calls::default().build(&[]).router(|router| router.on(MAIL, accept::<BilledV2>));
     let mixed = || options().router(|router| router.on(LEDGER, accept::<Billed>));
     for process in [mixed(), mixed().only_handlers("ledger", [LEDGER])] {
         assert_names(
             &warnings(site, process).await,
-            &["old-version: ledger.refund", "workers.billed.v2", MAIL],
+            &["refused", "old-version:ledger.refund", "workers.billed.v2", MAIL],
         );
     }
     assert_eq!(warnings(site, mixed().router(|router| router.allow_old_version(LEDGER))).await, "");

@@ -60,4 +60,13 @@ struct OtherTables {
     events: EventBuffer<Model>,
 }
 
+#[derive(Aggregate)]
+#[aggregate(name = "user", headers(user = id))]
+struct OtherHeaders {
+    #[aggregate(root)]
+    root: ActiveModel,
+    #[aggregate(events)]
+    events: EventBuffer<Model>,
+}
+
 fn main() {}

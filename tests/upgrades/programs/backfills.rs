@@ -1,4 +1,4 @@
-//! Two backfills of the table `products`, with the default names of tables. `tests/upgrades/backfills.rs` checks their runs.
+//! Backfills of the table `products`, with the default names of tables. `tests/upgrades/backfills.rs` checks their runs.
 
 use crate::{
     Service,
@@ -38,6 +38,16 @@ struct ProductFound {
 #[outbox(name = "shop.product-withheld", version = 1)]
 struct ProductWithheld {}
 
+/// Lets a release whose backfills have no receivers build this file. Today's `Backfill::new` returns another type.
+#[allow(dead_code, reason = "only such a release uses it")]
+trait DeliverTo: Sized {
+    fn deliver_to(self, _: [&str; 1]) -> Self {
+        self
+    }
+}
+
+impl DeliverTo for Backfill {}
+
 /// With `Mail::Fail`, it handles only the first page of the run `running`.
 async fn index(event: ProductFound, State(service): State<Service>) -> Result<(), HandlerError> {
     let id = event.label.strip_prefix("running/").map(str::parse::<u16>).transpose()?;
@@ -57,6 +67,7 @@ async fn start(service: &Service) -> Result<(RelayHandle, [Backfill; 2]), Failur
             }
             events.raise(ProductFound { label: format!("{name}/{}", row.id) });
         })
+        .deliver_to(["shop.index"])
     };
     let backfills = [backfill("finished"), backfill("running").rows_per_second(PAGE.into())];
     let options = service.options().router(|router| router.on("shop.index", index).independent("shop.index"));
@@ -95,6 +106,24 @@ pub(crate) async fn finish(service: &Service) -> Result<(), Failure> {
         until(async || Ok(service.number(&live).await? == 0)).await?;
     }
     Ok(relay.shutdown().await?)
+}
+
+async fn announce(event: ProductFound, State(service): State<Service>) -> Result<(), HandlerError> {
+    Ok(service.record(&service.db, "announce", &event.label).await?)
+}
+
+/// Runs a relay with the backfill `named`, whose event has a further handler that isn't a receiver.
+pub(crate) async fn serve(service: &Service, starts_run: bool) -> Result<(), Failure> {
+    let backfill = Backfill::new("shop.named", |row: &product::Model, events| {
+        events.raise(ProductFound { label: format!("named/{}", row.id) });
+    })
+    .deliver_to(["shop.index"]);
+    if starts_run {
+        backfill.start_once(&service.db).await?;
+    }
+    let options =
+        service.options().router(|router| router.on("shop.index", index).on("shop.announce", announce));
+    service.serve_with(options.backfill(backfill)).await
 }
 
 /// It has no timeout, because the test that runs this program has one.

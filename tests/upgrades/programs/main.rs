@@ -196,6 +196,8 @@ async fn main() -> Result<(), Failure> {
         "history-of-deliveries" => history::write_deliveries(&service).await?,
         "history-of-backfills" => backfills::write(&service).await?,
         "finish-backfills" => backfills::finish(&service).await?,
+        "serve-backfill" => backfills::serve(&service, false).await?,
+        "serve-backfill-and-start-it" => backfills::serve(&service, true).await?,
         "crash" => service.relay(Mail::Crash)?.run(std::future::pending()).await?,
         "serve" => service.serve(service.relay(Mail::Send)?).await?,
         "serve-deliveries" => service.serve(service.relay_with_deliveries(Mail::Send)?).await?,

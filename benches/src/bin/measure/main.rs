@@ -12,6 +12,7 @@ mod backfill;
 mod backlog;
 mod compare;
 mod consume;
+mod operate;
 mod order;
 mod publish;
 mod scale;
@@ -38,9 +39,10 @@ impl Size {
 async fn main() {
     let arguments: Vec<_> = std::env::args().skip(1).collect();
     let (part, arguments) = arguments.split_first().expect(USAGE);
-    // Two parts run this program again, as the process that they measure.
+    // Some parts run this program again, as the process that they measure.
     match part.as_str() {
         compare::SUBJECT => return Box::pin(compare::run_subject(arguments)).await,
+        operate::COMMAND => return Box::pin(operate::command(arguments)).await,
         scale::RELAY => return scale::relay(arguments).await,
         _ => {}
     }
@@ -52,6 +54,7 @@ async fn main() {
         "backlog" => Box::pin(backlog::run(url, size)).await,
         "compare" => compare::run(url, argument(), size).await,
         "consume" => Box::pin(consume::run(url, argument(), size)).await,
+        "operate" => Box::pin(operate::run(url, more.first(), size)).await,
         "order" => order::run(url, size).await,
         "publish" => Box::pin(publish::run(url, argument(), size)).await,
         "scale" => scale::run(url, size).await,

@@ -25,6 +25,8 @@ pub(super) fn message(queue: &str, bytes: &[u8]) -> Received {
     received.key = property(Property::GroupId).filter(|group| !group.starts_with(SHARED_GROUP_PREFIX));
     let number = sections.annotation("x-opt-sequence-number").and_then(|number| text(number).parse().ok());
     received.position = number.map(|offset| Position { partition: queue.to_owned(), offset });
+    // A delivery count of zero doesn't rule out an earlier delivery: the protocol counts only failed ones.
+    received.redelivered = received.position.is_none();
     let published = sections.annotation("x-opt-enqueued-time").or(sections.property(Property::CreationTime));
     published.and_then(milliseconds).into_iter().fold(received, Received::published)
 }

@@ -6,7 +6,7 @@ mod subscription;
 pub use subscription::Subscription;
 
 use crate::{
-    batches::{Batches, DestinationCache, Outcome, Service, by_id, is_fifo},
+    batches::{Batches, DestinationCache, Outcome, Service, by_id, fifo_order, is_fifo},
     checks::{Checks, Finding, Inspect},
     entry::Entry,
     fault::Fault,
@@ -16,7 +16,7 @@ use aws_sdk_sqs::{
     error::BuildError,
     types::{MessageAttributeValue, QueueAttributeName, SendMessageBatchRequestEntry},
 };
-use outbox_core::publish::{DestinationProblem, Outgoing, PublishError, Publisher};
+use outbox_core::publish::{DestinationProblem, Order, Outgoing, PublishError, Publisher};
 use std::{fmt, sync::Arc};
 
 /// A client that publishes events to standard and FIFO queues, and receives them. A destination is the name, the URL or
@@ -42,14 +42,18 @@ impl Sqs {
         Subscription::new(self.clone(), queue)
     }
 
-    /// Fetches a numeric attribute of a queue.
-    async fn number(&self, queue: &str, name: QueueAttributeName) -> Result<Option<usize>, Fault> {
+    /// Fetches numeric attributes of a queue.
+    async fn numbers<const N: usize>(
+        &self,
+        queue: &str,
+        names: [QueueAttributeName; N],
+    ) -> Result<[Option<usize>; N], Fault> {
         let request =
             self.0.service.client.get_queue_attributes().queue_url(self.0.service.url(queue).await?);
         let response = request.attribute_names(QueueAttributeName::All).send().await;
         let response = response
             .map_err(|error| Fault::from(error).with_permission_hint("allow `sqs:GetQueueAttributes`"))?;
-        Ok(response.attributes().and_then(|attributes| attributes.get(&name)?.parse().ok()))
+        Ok(names.map(|name| response.attributes()?.get(&name)?.parse().ok()))
     }
 }
 
@@ -62,7 +66,7 @@ impl Inspect for Sqs {
 
     async fn inspect(&self, queue: &str) -> Result<Finding, Fault> {
         self.0.service.url(queue).await?;
-        let limit = match self.number(queue, QueueAttributeName::MaximumMessageSize).await {
+        let [limit] = match self.numbers(queue, [QueueAttributeName::MaximumMessageSize]).await {
             // Treat the ambiguous error as a denial. Sending will show whether the queue exists.
             Err(fault) if fault.may_be_denied() => return Err(fault.into_denied()),
             limit => limit?,
@@ -175,6 +179,10 @@ impl Publisher for Sqs {
 
     async fn check(&self, queues: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
         self.0.service.checks.all(self, queues).await
+    }
+
+    async fn order_of(&self, queues: &[String]) -> Result<Order, PublishError> {
+        Ok(fifo_order(queues))
     }
 
     fn is_valid_destination(&self, queue: &str) -> bool {

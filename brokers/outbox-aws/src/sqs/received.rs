@@ -80,6 +80,7 @@ pub(super) fn read(queue: &str, message: Message) -> Received {
     let mut received = Received::new(queue, body);
     let mut system = message.attributes.unwrap_or_default();
     received.headers = headers;
+    received.redelivered = system.get(&System::ApproximateReceiveCount).is_some_and(|count| count != "1");
     // In a standard queue, the group id identifies a tenant and implies no order.
     received.key = system
         .remove(&System::MessageGroupId)

@@ -35,6 +35,9 @@ pub struct Subscription {
     has_backlog: bool,
     /// The number of messages in the queue, as SQS last reported it.
     behind: u64,
+    /// The queue's `MessageRetentionPeriod`, as SQS last reported it.
+    retention: Option<Duration>,
+    accepts_loss: bool,
     /// Received messages that haven't been returned to the consumer yet, each with its receipt handle.
     buffered: VecDeque<(Received, String)>,
     to_delete: Vec<String>,
@@ -69,6 +72,8 @@ impl Subscription {
             requests: JoinSet::new(),
             has_backlog: false,
             behind: 0,
+            retention: None,
+            accepts_loss: false,
             buffered: VecDeque::new(),
             to_delete: Vec::new(),
         }
@@ -80,6 +85,13 @@ impl Subscription {
     #[must_use]
     pub fn hide_for(self, time: Duration) -> Self {
         Self { visibility: i32::try_from(time.as_secs()).unwrap_or(i32::MAX).clamp(1, 12 * 3_600), ..self }
+    }
+
+    /// Accepts that the queue deletes old messages. Without this, the consumer stores a dead letter if it was down or behind for
+    /// longer than the queue's `MessageRetentionPeriod`.
+    #[must_use]
+    pub fn accept_loss(self) -> Self {
+        Self { accepts_loss: true, ..self }
     }
 
     fn request(&mut self) {
@@ -155,6 +167,10 @@ impl Source for Subscription {
         Ok(batch)
     }
 
+    fn retention(&self) -> Option<Duration> {
+        self.retention.filter(|_| !self.accepts_loss)
+    }
+
     async fn acknowledge(&mut self) -> Result<(), SourceError> {
         let mut requests = JoinSet::new();
         for handles in std::mem::take(&mut self.to_delete).chunks(MAX_ENTRIES) {
@@ -190,10 +206,13 @@ impl Source for Subscription {
     }
 
     async fn behind(&mut self) -> Result<u64, SourceError> {
-        match with_timeout(self.sqs.number(&self.queue, QueueAttributeName::ApproximateNumberOfMessages))
-            .await
-        {
-            Ok(waiting) => self.behind = waiting.unwrap_or(0) as u64,
+        let names =
+            [QueueAttributeName::ApproximateNumberOfMessages, QueueAttributeName::MessageRetentionPeriod];
+        match with_timeout(self.sqs.numbers(&self.queue, names)).await {
+            Ok([waiting, retention]) => {
+                self.behind = waiting.unwrap_or(0) as u64;
+                self.retention = retention.map(|seconds| Duration::from_secs(seconds as u64));
+            }
             // Keep the last count. An error would disconnect the consumer, although receiving may still work.
             Err(fault) if fault.kind == Kind::Throttled => {}
             Err(fault) => return Err(fault.into()),

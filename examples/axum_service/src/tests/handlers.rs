@@ -3,21 +3,27 @@
 use crate::{
     database,
     mail::{Mail, Mailer},
-    orders, processes, sales,
+    orders, payments, processes,
+    provider::{Charge, Provider},
+    sales,
     settings::Settings,
     users,
 };
 use outbox_seaorm::testing::{FaultPoint, Inspect, TestRelay, watch_writes};
-use sea_orm::{DbConn, EntityTrait, PaginatorTrait};
+use sea_orm::{ConnectionTrait, DbConn, EntityTrait, PaginatorTrait};
 use std::{
     sync::mpsc::{Receiver, channel},
     time::Duration,
 };
 
 async fn shop() -> (DbConn, TestRelay<impl Inspect>, Receiver<Mail>) {
+    shop_with(Provider::default()).await
+}
+
+async fn shop_with(provider: Provider) -> (DbConn, TestRelay<impl Inspect>, Receiver<Mail>) {
     let db = database::open(None).await.unwrap();
     let (mailer, mails) = channel();
-    let options = processes::options(&Settings::default(), Mailer::Channel(mailer));
+    let options = processes::options(&Settings::default(), Mailer::Channel(mailer), provider);
     let relay = options.test_relay(&db).await.unwrap();
     (db, relay, mails)
 }
@@ -54,6 +60,36 @@ async fn each_order_is_invoiced_and_counted_once_despite_a_crash() {
         sales.iter().map(|sales| (&*sales.item, sales.orders)).collect::<Vec<_>>(),
         [("book", 2), ("pen", 1)]
     );
+}
+
+#[tokio::test]
+async fn each_order_is_charged_and_settled_once_despite_a_crash_a_timeout_and_a_failed_insert() {
+    let provider = Provider::default();
+    let (db, mut relay, _mails) = shop_with(provider.clone()).await;
+    let payments = async || payments::payment::Entity::find().all(&db).await.unwrap();
+
+    // The process dies after the provider has charged.
+    orders::place(&db, vec!["book".to_owned()]).await.unwrap();
+    relay.crash_at(FaultPoint::AfterCall);
+    assert_eq!(relay.drain().await.crashes, 1);
+
+    // The provider charges, and its answer is lost.
+    provider.lose_next_answer().await;
+    orders::place(&db, vec!["pen".to_owned()]).await.unwrap();
+    relay.drain().await.assert_all_dispatched();
+
+    // The provider charges, and the payment can't be stored.
+    db.execute_unprepared("ALTER TABLE payments RENAME TO moved").await.unwrap();
+    orders::place(&db, vec!["ink".to_owned()]).await.unwrap();
+    while provider.charges().await.len() < 3 {
+        relay.pass().await;
+    }
+    db.execute_unprepared("ALTER TABLE moved RENAME TO payments").await.unwrap();
+    relay.drain().await.assert_all_dispatched();
+
+    let stored = payments().await.into_iter().map(|payment| Charge::Paid(payment.charge_id.unwrap()));
+    let charges = provider.charges().await;
+    assert_eq!((charges.len(), charges), (3, stored.collect()));
 }
 
 #[tokio::test]

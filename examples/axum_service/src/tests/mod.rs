@@ -7,7 +7,7 @@ mod handlers;
 mod outage;
 mod processes;
 
-use crate::{database, mail::Mailer, processes::options, settings::Settings};
+use crate::{database, mail::Mailer, processes::options, provider::Provider, settings::Settings};
 use config::Environment;
 use outbox_contracts::{ContractCheck, ContractErrors};
 use std::time::Duration;
@@ -32,7 +32,7 @@ fn settings_come_from_the_environment() {
 #[tokio::test]
 async fn no_process_has_a_warning_about_its_set_up() {
     let db = database::open(None).await.unwrap();
-    let worker = || options(&Settings::default(), Mailer::Log);
+    let worker = || options(&Settings::default(), Mailer::Log, Provider::default());
     assert_eq!(worker().warnings(&db).await.unwrap(), []);
     assert_eq!(worker().without_relay().warnings(&db).await.unwrap(), []);
 }

@@ -4,6 +4,7 @@ use super::{browser::Browser, processes::Web};
 use crate::{
     mail::{Mail, Mailer},
     processes,
+    provider::Provider,
     settings::Settings,
 };
 use chrono::{DateTime, TimeDelta, Utc};
@@ -60,8 +61,11 @@ async fn all_tools_agree_with_the_calls_of_the_mail_handler(database: &TestDatab
     settings.outbox.retry.base = Duration::from_millis(200);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let metrics = listener.local_addr().unwrap();
-    let options =
-        processes::with_metrics(processes::options(&settings, mailer(calls.clone())), listener).unwrap();
+    let options = processes::with_metrics(
+        processes::options(&settings, mailer(calls.clone()), Provider::default()),
+        listener,
+    )
+    .unwrap();
     let web = Web::start_for(Some("ann"), database, options).await;
     assert_eq!(web.send("POST /users", r#"{"email":"ann@example.com"}"#).await.0, 201);
     until("the mail is sent", async || {

@@ -1,4 +1,6 @@
-use crate::{BoxError, api, database, mail::Mailer, orders, processes, settings::Settings};
+use crate::{
+    BoxError, api, database, mail::Mailer, orders, processes, provider::Provider, settings::Settings,
+};
 use axum::{extract::Request, handler::Handler as _, middleware::from_fn};
 use outbox_seaorm::{
     StartOptions,
@@ -31,7 +33,7 @@ const BOOK: &str = r#"{"items":["book"]}"#;
 const RELAYS: &str = "outbox_control WHERE kind = 'relay'";
 
 fn options() -> StartOptions {
-    processes::options(&Settings::default(), Mailer::Log)
+    processes::options(&Settings::default(), Mailer::Log, Provider::default())
 }
 
 pub struct Web {

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 for_each_empty_database! {
     a_column_that_is_not_listed_is_only_named,
     a_row_with_large_values_can_be_saved_and_deleted,
+    an_enum_is_logged_as_its_label_and_the_key_even_if_it_is_not_listed on [postgres, mysql], // SQLite has no enums.
 }
 
 /// An entity as sea-orm-cli generates it.
@@ -36,6 +37,35 @@ mod account {
 fn account_events(change: Change<'_, account::Model>, events: &mut EventBuffer<account::Model>) {
     use account::Column::{Name, PaidUntil, Picture, Settings};
     audit::row_changed(change, events, &[Name, PaidUntil, Settings, Picture]);
+}
+
+mod seat {
+    use sea_orm::entity::prelude::*;
+
+    #[derive(Clone, Debug, PartialEq, Eq, EnumIter, DeriveActiveEnum)]
+    #[sea_orm(rs_type = "Enum", db_type = "Enum", enum_name = "section")]
+    pub enum Section {
+        #[sea_orm(string_value = "children's")]
+        Children,
+        #[sea_orm(string_value = "2")]
+        Second,
+    }
+
+    #[derive(Clone, Debug, PartialEq, Eq, DeriveEntityModel)]
+    #[sea_orm(table_name = "seats")]
+    pub struct Model {
+        #[sea_orm(primary_key, auto_increment = false)]
+        pub code: String,
+        pub section: Option<Section>,
+    }
+
+    #[derive(Copy, Clone, Debug, EnumIter, DeriveRelation)]
+    pub enum Relation {}
+}
+
+#[on_save(entity = seat, name = "seat")]
+fn seat_events(change: Change<'_, seat::Model>, events: &mut EventBuffer<seat::Model>) {
+    audit::row_changed(change, events, &[seat::Column::Section]);
 }
 
 /// Creates the tables, starts the relays, and returns an account that isn't saved yet.
@@ -94,4 +124,32 @@ async fn a_row_with_large_values_can_be_saved_and_deleted(database: &TestDatabas
     assert_eq!(fields[0]["picture"], json!({ "from": null, "to": picture, "to_is_cut": true }));
     assert_eq!(fields[1], json!({ "settings": { "from": settings, "from_is_cut": true, "to": [] } }));
     assert_eq!(fields[2]["picture"], json!({ "from": picture, "from_is_cut": true, "to": null }));
+}
+
+async fn an_enum_is_logged_as_its_label_and_the_key_even_if_it_is_not_listed(database: &TestDatabase) {
+    let (db, (relays, _)) = (&database.db, start(database).await);
+    let table = if db.get_database_backend() == sea_orm::DbBackend::MySql {
+        "CREATE TABLE seats (code VARCHAR(9) PRIMARY KEY, section ENUM ('children''s', '2'))"
+    } else {
+        "CREATE TYPE section AS ENUM ('children''s', '2'); CREATE TABLE seats (code TEXT PRIMARY KEY, section section)"
+    };
+    db.execute_unprepared(table).await.unwrap();
+    let seat = |section| seat::ActiveModel { code: Set("1".into()), section: Set(section) };
+    seat(None).insert(db).await.unwrap();
+    seat(Some(seat::Section::Children)).update(db).await.unwrap();
+    seat(Some(seat::Section::Second)).update(db).await.unwrap();
+    until_drained(database).await;
+    relays.stop().await;
+
+    // `history` finds the entries by the key.
+    let fields = audit::history(db, "seat", 1).await.unwrap().into_iter().map(|entry| entry.fields);
+    let expected = [
+        json!({ "code": "changed" }),
+        json!({ "section": { "from": null, "to": "children's" } }),
+        json!({ "section": { "from": "children's", "to": "2" } }),
+    ];
+    assert_eq!(fields.collect::<Vec<_>>(), expected);
+    assert!(
+        include_str!("../../../../docs/recipes/audit-log.md").contains("The primary key is always logged")
+    );
 }

@@ -14,10 +14,10 @@ use outbox_tests::{
     for_each_empty_database,
     log::Log,
     statements::Statements,
-    wait::until,
+    wait::{TIMEOUT, until},
     wire::Wire,
 };
-use sea_orm::{ConnectOptions, ConnectionTrait, Database, DbBackend};
+use sea_orm::{ConnectOptions, ConnectionTrait, Database, DatabaseTransaction, DbBackend, TransactionTrait};
 use std::{cell::Cell, pin::pin, time::Instant};
 
 for_each_empty_database! {
@@ -28,6 +28,9 @@ for_each_empty_database! {
     entries_stay_while_polls_succeed on [sqlite],
     a_poll_from_before_a_freeze_does_not_keep_entries on [sqlite],
     a_failed_load_is_not_cached on [sqlite],
+    more_reads_than_the_pool_can_load_delay_no_poll_and_refill_the_cache on [postgres],
+    browsers_keep_their_streams_while_a_load_times_out on [postgres],
+    a_row_that_cannot_be_loaded_does_not_hold_up_a_stream on [sqlite],
     a_load_finishes_after_its_browser_has_gone on [mysql],
     the_stream_asks_proxies_not_to_buffer_it on [sqlite],
 }
@@ -193,6 +196,64 @@ async fn a_failed_load_is_not_cached(database: &TestDatabase) {
     database.db.execute_unprepared("ALTER TABLE unreachable RENAME TO brands").await.unwrap();
     cache.poll().await.unwrap();
     assert!(cache.get(2).await.unwrap().is_some());
+}
+
+/// Returns an empty cache on a pool of the default size, its statements, and a transaction that stalls all loads.
+async fn stalled_cache(database: &TestDatabase) -> (Cache, Statements, DatabaseTransaction) {
+    create_tables(&database.db, 200).await.unwrap();
+    let mut db = connect(&database.url, 10).await;
+    let statements = Statements::listen(&mut db);
+    let cache = Cache::new(db).await.unwrap();
+    let lock = database.connect().await.begin().await.unwrap();
+    lock.execute_unprepared("LOCK TABLE products").await.unwrap();
+    (cache, statements, lock)
+}
+
+fn count_loads(statements: &Statements) -> usize {
+    statements.take().iter().filter(|sql| sql.contains("\"products\"")).count()
+}
+
+async fn more_reads_than_the_pool_can_load_delay_no_poll_and_refill_the_cache(database: &TestDatabase) {
+    let (cache, statements, lock) = stalled_cache(database).await;
+    let read_all = async || join_all((1..=200).map(|id| cache.get(id))).await;
+    let poll = async {
+        until("loads wait", async || database.waiting_sessions().await > 0).await;
+        cache.poll().await.expect("the poll doesn't wait behind the loads");
+    };
+    assert!(tokio::join!(read_all(), poll).0.iter().all(Result::is_err));
+    lock.rollback().await.unwrap();
+
+    until("all reads are served", async || read_all().await.iter().all(Result::is_ok)).await;
+    // The requests that have timed out have left no loads behind, except those that had begun.
+    let loads = count_loads(&statements);
+    assert!((200..=220).contains(&loads), "{loads} loads of 200 products");
+}
+
+async fn browsers_keep_their_streams_while_a_load_times_out(database: &TestDatabase) {
+    let (cache, statements, lock) = stalled_cache(database).await;
+    commit_changes(database, vec![Some(1)]).await;
+    cache.poll().await.unwrap();
+    let browsers = join_all((0..200).map(async |_| pin!(cache.clone().updates(0)).next().await));
+    let outage = async {
+        until("the load waits", async || database.waiting_sessions().await > 0).await;
+        cache.get(1).await.unwrap_err();
+        lock.rollback().await.unwrap();
+    };
+    let (updates, ()) = tokio::join!(browsers, outage);
+    let reloads =
+        updates.iter().filter(|update| !matches!(update, Some(Update::Product { card: Some(_), .. })));
+    assert_eq!(reloads.count(), 0, "browsers that query the list again");
+    let loads = count_loads(&statements);
+    assert!(loads <= 3, "{loads} loads for 200 browsers");
+}
+
+async fn a_row_that_cannot_be_loaded_does_not_hold_up_a_stream(database: &TestDatabase) {
+    let (cache, _) = observed_cache(database).await;
+    database.db.execute_unprepared("UPDATE products SET price = 'text' WHERE id = 2").await.unwrap();
+    commit_changes(database, vec![Some(2)]).await;
+    cache.poll().await.unwrap();
+    let updates = tokio::time::timeout(TIMEOUT, cache.updates(0).collect::<Vec<_>>()).await.unwrap();
+    assert!(matches!(updates[..], [Update::Reload]), "{updates:?}");
 }
 
 async fn a_load_finishes_after_its_browser_has_gone(database: &TestDatabase) {

@@ -6,13 +6,14 @@ mod browser;
 
 #[path = "../../../recipes"]
 mod recipes {
+    pub mod meilisearch;
     pub mod order_totals;
     pub mod other_row;
     pub mod pick_lists;
     pub mod scheduled;
 }
 
-/// Secret and large columns in the audit log.
+/// Secret, large and enum columns in the audit log.
 mod audit;
 /// The numbers of changes, and replicas or browsers that fall behind.
 mod cache;
@@ -20,6 +21,8 @@ mod cache;
 mod documents;
 /// The pages of the recipes show this code.
 mod manual;
+/// The errors of Meilisearch.
+mod meilisearch;
 /// An event that needs another row.
 mod other_row;
 /// The page in a browser.

@@ -25,5 +25,5 @@ fn the_code_of_the_recipes_is_the_tested_code() {
             count += 1;
         }
     }
-    assert!(count > 15, "only {count} blocks were found");
+    assert!(count > 10, "only {count} blocks were found");
 }

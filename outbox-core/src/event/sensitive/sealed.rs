@@ -1,7 +1,10 @@
 //! A value that is stored encrypted.
 
 use super::keys::{KeyError, SealingKey, source};
-use crate::event::{finite::is_finite, round_trip, safe_message};
+use crate::{
+    event::{finite::is_finite, round_trip},
+    mask::{Opened, masked_message},
+};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use chacha20poly1305::{
     XNonce,
@@ -9,7 +12,12 @@ use chacha20poly1305::{
 };
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::DeserializeOwned, ser::Error as _};
-use std::{borrow::Cow, cell::RefCell, fmt, sync::OnceLock};
+use std::{
+    borrow::Cow,
+    cell::RefCell,
+    fmt,
+    sync::{Arc, OnceLock},
+};
 
 /// A value that is stored encrypted.
 ///
@@ -42,8 +50,23 @@ pub struct Sealed<T>(SealState<T>);
 enum SealState<T> {
     /// A value that isn't encrypted yet, and the id of the key to use. `None` selects the current key.
     Plain(T, Option<String>),
-    /// The stored form, and the value once it is decrypted.
-    Encrypted(Ciphertext, OnceLock<T>),
+    /// The stored form, the value once it is decrypted, and the record of the handler call that has read the stored form. With that
+    /// record, the call's error is masked even if another task opens the value.
+    Encrypted(Ciphertext, OnceLock<Decrypted<T>>, Opened),
+}
+
+#[derive(Clone)]
+struct Decrypted<T> {
+    value: T,
+    json: Arc<[u8]>,
+}
+
+impl<T> Decrypted<T> {
+    /// Has the value removed from the errors of the call that has read it, and of the current call.
+    fn record(&self, reader: &Opened) {
+        reader.add(&self.json);
+        Opened::current().add(&self.json);
+    }
 }
 
 /// The stored form of an encrypted value: algorithm, key id, and the nonce and ciphertext in Base64.
@@ -139,7 +162,7 @@ impl<T> Sealed<T> {
     pub fn key(&self) -> Option<&str> {
         match &self.0 {
             SealState::Plain(..) => None,
-            SealState::Encrypted(stored, _) => Some(&stored.key),
+            SealState::Encrypted(stored, ..) => Some(&stored.key),
         }
     }
 }
@@ -147,18 +170,23 @@ impl<T> Sealed<T> {
 impl<T: DeserializeOwned> Sealed<T> {
     /// The value. It is decrypted on the first call.
     ///
+    /// If a handler fails afterwards, the value's strings of six or more characters are removed from its error.
+    ///
     /// # Errors
     ///
     /// If the key is not available or the value cannot be decrypted with it.
     pub fn open(&self) -> Result<&T, SealError> {
         match &self.0 {
             SealState::Plain(value, _) => Ok(value),
-            SealState::Encrypted(stored, opened) => {
-                if let Some(value) = opened.get() {
-                    return Ok(value);
-                }
-                let value = stored.open()?;
-                Ok(opened.get_or_init(|| value))
+            SealState::Encrypted(stored, cached, reader) => {
+                let decrypted = if let Some(decrypted) = cached.get() {
+                    decrypted
+                } else {
+                    let decrypted = stored.open()?;
+                    cached.get_or_init(|| decrypted)
+                };
+                decrypted.record(reader);
+                Ok(&decrypted.value)
             }
         }
     }
@@ -171,7 +199,11 @@ impl<T: DeserializeOwned> Sealed<T> {
     pub fn into_inner(self) -> Result<T, SealError> {
         match self.0 {
             SealState::Plain(value, _) => Ok(value),
-            SealState::Encrypted(stored, opened) => opened.into_inner().map_or_else(|| stored.open(), Ok),
+            SealState::Encrypted(stored, cached, reader) => {
+                let decrypted = cached.into_inner().map_or_else(|| stored.open(), Ok)?;
+                decrypted.record(&reader);
+                Ok(decrypted.value)
+            }
         }
     }
 }
@@ -199,12 +231,14 @@ impl Ciphertext {
         Ok(Self { alg: ALGORITHM.into(), key: key.id().to_owned(), sealed })
     }
 
-    fn open<T: DeserializeOwned>(&self) -> Result<T, SealError> {
+    fn open<T: DeserializeOwned>(&self) -> Result<Decrypted<T>, SealError> {
         if self.alg != ALGORITHM {
             return Err(SealError::UnknownAlgorithm { algorithm: self.alg.clone().into_owned() });
         }
         let json = self.decrypt(&find_key(&self.key)?)?;
-        serde_json::from_slice(&json).map_err(|error| SealError::Shape { reason: safe_message(&error) })
+        let value = serde_json::from_slice(&json)
+            .map_err(|error| SealError::Shape { reason: masked_message(&error) })?;
+        Ok(Decrypted { value, json: json.into() })
     }
 
     fn decrypt(&self, key: &SealingKey) -> Result<Vec<u8>, SealError> {
@@ -243,7 +277,7 @@ pub(crate) fn take_seal_error() -> Option<SealError> {
 impl<T: Serialize + DeserializeOwned> Serialize for Sealed<T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match &self.0 {
-            SealState::Encrypted(stored, _) => stored.serialize(serializer),
+            SealState::Encrypted(stored, ..) => stored.serialize(serializer),
             SealState::Plain(value, key) => match Ciphertext::seal(value, key.as_deref()) {
                 Ok(stored) => stored.serialize(serializer),
                 Err(error) => {
@@ -259,7 +293,7 @@ impl<T: Serialize + DeserializeOwned> Serialize for Sealed<T> {
 impl<'de, T> Deserialize<'de> for Sealed<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         Ciphertext::deserialize(deserializer)
-            .map(|stored| Self(SealState::Encrypted(stored, OnceLock::new())))
+            .map(|stored| Self(SealState::Encrypted(stored, OnceLock::new(), Opened::current())))
     }
 }
 
@@ -275,7 +309,7 @@ impl<T: PartialEq> PartialEq for Sealed<T> {
     fn eq(&self, other: &Self) -> bool {
         match (&self.0, &other.0) {
             (SealState::Plain(a, _), SealState::Plain(b, _)) => a == b,
-            (SealState::Encrypted(a, _), SealState::Encrypted(b, _)) => a == b,
+            (SealState::Encrypted(a, ..), SealState::Encrypted(b, ..)) => a == b,
             _ => false,
         }
     }

@@ -3,10 +3,10 @@
 pub(crate) mod doctor;
 
 use crate::{
-    event::EventName,
+    event::{EventName, MessageId},
     operate::{
-        BackfillRun, ListFilter, ListRequest, OperateError, OutboxOperator, Signals, StateFilter,
-        archive::Archive, handlers::update_fully,
+        BackfillBacklog, BackfillRun, ListFilter, ListRequest, OperateError, OutboxOperator, Signals,
+        StateFilter, archive::Archive, handlers::update_fully,
     },
     row::{ErrorClass, RowId},
     store::{
@@ -16,19 +16,12 @@ use crate::{
 };
 use async_trait::async_trait;
 use chrono::{DateTime, Utc};
-use doctor::{Diagnosis, DoctorOptions, ExpiredLease};
-use std::fmt;
+use doctor::{Diagnosis, DoctorOptions, ExpiredLease, UnhandledEvents};
+use std::{fmt, time::Duration};
 
 /// A store that the console and the command line can work with.
 #[async_trait]
 pub trait OutboxTools: OutboxOperator + fmt::Debug {
-    /// Waits for a connection, and returns the time of the database's clock.
-    ///
-    /// # Errors
-    ///
-    /// The database's error.
-    async fn clock(&self) -> Result<DateTime<Utc>, StoreError>;
-
     /// Counts the rows that this purge would delete, up to its limit. Deletes nothing.
     ///
     /// # Errors
@@ -36,14 +29,20 @@ pub trait OutboxTools: OutboxOperator + fmt::Debug {
     /// The database's error.
     async fn purgeable(&self, purge: &Purge) -> Result<u64, StoreError>;
 
-    /// Unregisters a decommissioned program, so that no event waits for it. Handlers that only this program has
-    /// registered are [retired](OutboxOperator::retire): their subscriptions end. Returns whether the program was
-    /// known.
+    /// Unregisters a decommissioned program, so that no event waits for it. Returns whether the program was known.
+    ///
+    /// # Errors
+    ///
+    /// [`OperateError::OwnHandlers`] if no other program has one of its handlers; [retire](OutboxOperator::retire) that first. The
+    /// database's error.
+    async fn forget_program(&self, program: &str) -> Result<bool, OperateError>;
+
+    /// Counts the received events that are stored without having had a handler.
     ///
     /// # Errors
     ///
     /// The database's error.
-    async fn forget_program(&self, program: &str) -> Result<bool, StoreError>;
+    async fn unhandled_events(&self) -> Result<Vec<UnhandledEvents>, StoreError>;
 
     /// Returns a store that archives events before it purges them. From then on, stores without an archive refuse to
     /// purge events.
@@ -126,7 +125,8 @@ pub trait OutboxTools: OutboxOperator + fmt::Debug {
     ///
     /// # Errors
     ///
-    /// [`OperateError::Backfill`] if no relay has announced the name, or the database's error.
+    /// [`OperateError::Backfill`] if no relay has announced the name, [`OperateError::BackfillDiffers`] during a deploy that changes
+    /// the backfill, or the database's error.
     async fn start_backfill(&self, name: &str, by: &str) -> Result<BackfillRun, OperateError>;
 
     /// Cancels the run of a backfill. Its stored events are still delivered. For a finished run that has left out rows, it ends the
@@ -136,6 +136,36 @@ pub trait OutboxTools: OutboxOperator + fmt::Debug {
     ///
     /// [`OperateError::BackfillNotRunning`] if there is no such run, or the database's error.
     async fn cancel_backfill(&self, name: &str, by: &str) -> Result<BackfillRun, OperateError>;
+
+    /// Counts the events of the run with this [id](BackfillRun::id) that their handlers haven't finished. It reads all unfinished rows
+    /// and dead letters.
+    ///
+    /// # Errors
+    ///
+    /// The database's error.
+    async fn backfill_backlog(&self, run: MessageId) -> Result<BackfillBacklog, StoreError>;
+
+    /// Records that a form of the console was submitted, and keeps the record for `retention`. Returns `false` if it exists
+    /// already, so that only one of several concurrent calls returns `true`. Also deletes the expired records.
+    ///
+    /// # Errors
+    ///
+    /// The database's error.
+    async fn begin_submission(&self, id: MessageId, retention: Duration) -> Result<bool, StoreError>;
+
+    /// Stores the result of a submission. Without a result, deletes the record, so that the form can be submitted again.
+    ///
+    /// # Errors
+    ///
+    /// The database's error.
+    async fn end_submission(&self, id: MessageId, result: Option<&str>) -> Result<(), StoreError>;
+
+    /// Returns the stored result of a submission, or `None` if it is unknown or hasn't ended.
+    ///
+    /// # Errors
+    ///
+    /// The database's error.
+    async fn submission_result(&self, id: MessageId) -> Result<Option<String>, StoreError>;
 }
 
 /// Removes `program` from the stored handler subscriptions, for [`OutboxTools::forget_program`]. Returns whether the
@@ -143,9 +173,14 @@ pub trait OutboxTools: OutboxOperator + fmt::Debug {
 ///
 /// # Errors
 ///
-/// The database's error.
-pub async fn forget_handlers(store: &dyn OutboxStore, program: &str) -> Result<bool, StoreError> {
-    let is_known = store.control(None).await?.has_program(program);
+/// As [`OutboxTools::forget_program`].
+pub async fn forget_handlers(store: &dyn OutboxStore, program: &str) -> Result<bool, OperateError> {
+    let control = store.control(None).await?;
+    let handlers: Vec<_> = control.handlers_only_in(program).into_iter().map(str::to_owned).collect();
+    if !handlers.is_empty() {
+        return Err(OperateError::OwnHandlers { program: program.to_owned(), handlers });
+    }
+    let is_known = control.has_program(program);
     if is_known {
         update_fully(store, &|control| control.forget(program)).await?;
     }

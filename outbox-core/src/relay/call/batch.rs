@@ -8,6 +8,7 @@ use crate::{
     handler::{Call, ErasedHandler, MessageContext, Verdicts, run_handler},
     origin::log,
     publish::AnyPublication,
+    raise::Envelope,
     relay::{
         gate::{Gate, Ticket},
         row::{OwnedRow, Row},
@@ -16,6 +17,7 @@ use crate::{
     },
     router::Entry,
     row::{ErrorClass, Failure},
+    store::is_owner_header,
 };
 use std::{
     collections::HashSet,
@@ -209,13 +211,17 @@ impl AfterFailure {
     }
 }
 
-/// Whether all rows belong to the same aggregate, so that `outbox erase` deletes either all of them or none.
+/// Whether all rows belong to the same aggregate of one tenant and source, and so to one person's `outbox erase`.
 fn share_aggregate(rows: &[OwnedRow]) -> bool {
+    fn owners(envelope: &Envelope) -> impl Iterator<Item = (&String, &String)> {
+        envelope.headers.iter().filter(|(name, _)| is_owner_header(name))
+    }
     let first = &rows[0].row.task.claimed.envelope;
     rows[1..].iter().map(|owned| &owned.row.task.claimed.envelope).all(|other| {
         first.aggregate_id.is_some()
             && first.aggregate_id == other.aggregate_id
             && first.aggregate_type == other.aggregate_type
+            && owners(first).eq(owners(other))
     })
 }
 

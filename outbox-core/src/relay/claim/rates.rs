@@ -61,7 +61,8 @@ impl RatePacer {
         claimable: Vec<usize>,
     ) -> ByRate {
         let all = router.routes_in(table);
-        // A rate-limited handler is called for rows of the outbox only while it has no queue.
+        // A rate-limited handler is called for rows of the outbox only while it has no queue. That takes a relay that was
+        // suspended between opening the queue and reading it back, for so long that another relay has closed it.
         let is_rate_limited = |handler: &&usize| {
             let entry = router.entry(**handler);
             entry.rate.is_some() && (table == Table::Deliveries || !plan.queues.contains(&*entry.id))

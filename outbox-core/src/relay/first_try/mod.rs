@@ -102,6 +102,7 @@ impl FirstTries {
     /// Whether so many rows or payload bytes are held back that claims must pause, as back-pressure.
     pub(super) fn is_full(&self) -> bool {
         let RelayShared { config, store, .. } = &*self.shared;
+        // With a single writer, the next claim would only delay the calls.
         let batches = if store.claims_at_once() { MAX_HELD_BATCHES } else { 1 };
         self.rows >= batches * config.batch_size as usize || self.payload_bytes >= config.max_payload_bytes
     }
@@ -143,6 +144,7 @@ impl FirstTries {
         let routes = self.shared.router.routes_in(Table::Outbox);
         let gate = self.shared.gates.get(handler);
         (claimed.attempts, claimed.crashes, claimed.replay) == (1, 0, 0)
+            && !row.task.awaits_catch_up
             && routes
                 .of_message(&claimed.envelope)
                 .is_some_and(|route| routes.readers(route).contains(&handler))

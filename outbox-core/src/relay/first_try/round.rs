@@ -142,7 +142,7 @@ impl Round {
         }
         let mut packer = Packer::new();
         for ((handler, token, _), run) in runs {
-            let max_rows = self.shared.router.entry(handler).batch_size.unwrap_or(1);
+            let max_rows = self.shared.max_batch_rows(self.shared.router.entry(handler)).unwrap_or(1);
             packer.add((handler, token), run.len(), max_rows, run);
         }
         let mut chains: Vec<_> = packer.batches.iter().map(|runs| runs.concat()).collect();
@@ -201,6 +201,7 @@ impl Candidate {
             handlers: vec![self.handler],
             delivery_of: None,
             hand_over: Vec::new(),
+            awaits_catch_up: false,
             is_first_try: true,
         };
         self.row = Arc::new(Row {
@@ -217,7 +218,7 @@ impl Candidate {
 /// Calls a handler with one batch after the other, until a batch fails or the start deadline has passed.
 /// `first_incomplete` is the index of the first row that remains unfinished even if this handler succeeds.
 async fn call_sequentially(shared: Arc<RelayShared>, mut rows: Vec<OwnedRow>, first_incomplete: usize) {
-    let size = shared.router.entry(rows[0].row.task.handlers[0]).batch_size.unwrap_or(1);
+    let size = shared.max_batch_rows(shared.router.entry(rows[0].row.task.handlers[0])).unwrap_or(1);
     let mut end = 0;
     for batch in rows.chunks_mut(size) {
         if crate::clock::now() > batch[0].begin_by {

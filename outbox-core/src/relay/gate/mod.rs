@@ -332,8 +332,16 @@ impl Gate {
         }
     }
 
-    /// Disables the extra test calls during the open circuit's backoff, until the circuit closes. Used after an
-    /// `AtMostOnce` call left a dead letter, because each further test call could leave another.
+    /// Ends an attempt that says nothing about the handler's health. If it was a probe, another row can be the next one.
+    pub(super) fn record_no_call(&self, ticket: &mut Ticket) {
+        if let Some(Role::Probe(probe)) = ticket.role.take() {
+            drop(probe);
+            self.probed.notify_waiters();
+        }
+    }
+
+    /// Disables the extra test calls during the open circuit's backoff, until the circuit closes. Used after a call that
+    /// mustn't repeat has left a dead letter, because each further test call could leave another.
     pub(super) fn stop_early_probes(&self) {
         self.state.lock().search.iter_mut().for_each(ProbeSearch::stop_early_probes);
     }

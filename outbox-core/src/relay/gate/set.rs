@@ -90,6 +90,12 @@ impl Gates {
         open.iter().filter(is_claimable).map(|open| open.route).collect()
     }
 
+    /// Whether an event type has an open circuit that wants rows to test, and no handler that can be called.
+    pub(in crate::relay) fn is_only_probed(&self, router: &Router, table: Table, route: usize) -> bool {
+        let gates = || router.routes_in(table).readers(route).iter().map(|handler| self.get(*handler));
+        !gates().any(Gate::is_callable) && gates().any(Gate::wants_rows)
+    }
+
     /// Returns a reason if no event of the router can be delivered. `awaited` are events that wait for another program.
     pub(in crate::relay) fn blocked_reason(
         &self,

@@ -5,7 +5,7 @@
 
 use crate::{
     relay::gate::share,
-    tuning::{MAX_CLAIM_GROWTH, MAX_HELD_BATCHES, PREFETCH_TIME},
+    tuning::{MAX_CLAIM_GROWTH, PREFETCH_TIME},
 };
 use std::time::{Duration, Instant};
 
@@ -50,6 +50,9 @@ struct Group {
     new_rows: usize,
     /// Whether the group has been saturated, and so skipped by claims, since it last had no rows in flight.
     was_saturated: bool,
+    /// Whether its rows are claimed only to test an open circuit. It then holds one batch, because only a few of the rows in flight
+    /// can be probes, and healthy events among the others would be passed over.
+    is_probed: bool,
     throughput: GroupThroughput,
 }
 
@@ -91,9 +94,9 @@ impl Group {
 pub(in crate::relay) struct Groups {
     all: Vec<Group>,
     batch: usize,
-    /// Whether the relay may hold more than one batch. It may not in a store with a single writer, where a large claim
-    /// would block all other writes, nor after a failed claim, because a small one is more likely to succeed.
-    pub(in crate::relay) may_grow: bool,
+    /// The most batches that the relay may hold. It is one after a failed claim, because a small one is more likely to
+    /// succeed.
+    pub(in crate::relay) max_batches: usize,
 }
 
 impl Groups {
@@ -104,9 +107,10 @@ impl Groups {
             slow_runs: 0,
             new_rows: 0,
             was_saturated: false,
+            is_probed: false,
             throughput: GroupThroughput::default(),
         };
-        Self { all: limits.map(group).collect(), batch, may_grow: false }
+        Self { all: limits.map(group).collect(), batch, max_batches: 1 }
     }
 
     /// Halves the weight of the throughput measured so far. Called for each claim that has found rows, and for each
@@ -117,6 +121,10 @@ impl Groups {
             throughput.busy /= 2;
             throughput.rows = throughput.rows.min(throughput.ended.saturating_mul(MAX_CLAIM_GROWTH));
         }
+    }
+
+    pub(super) fn set_probed(&mut self, group: usize, is_probed: bool) {
+        self.all[group].is_probed = is_probed;
     }
 
     pub(super) fn add_run(&mut self, group: usize, rows: usize, now: Instant) {
@@ -157,8 +165,8 @@ impl Groups {
 
     /// The most rows that these groups may hold together.
     fn max_rows<'a>(&self, groups: impl Iterator<Item = &'a Group>) -> usize {
-        let wanted: usize = if self.may_grow { groups.map(|group| group.throughput.rows).sum() } else { 0 };
-        wanted.clamp(self.batch, self.batch * MAX_HELD_BATCHES)
+        let wanted: usize = groups.filter(|group| !group.is_probed).map(|group| group.throughput.rows).sum();
+        wanted.clamp(self.batch, self.batch * self.max_batches)
     }
 
     /// Whether claims skip a group because it holds too many rows. The only group of a table is never skipped.
@@ -185,7 +193,8 @@ impl Groups {
         let held = |group: &Group| if is_large { group.counted_rows() } else { group.counted_runs() };
         // A claim has one limit for all event types, so the limit has to suit a slow group with a backlog.
         let free_rows_of = |group: &Group| {
-            let limit = if group.was_saturated { self.max_rows([group].into_iter()) } else { capacity };
+            let is_limited = group.was_saturated || group.is_probed;
+            let limit = if is_limited { self.max_rows([group].into_iter()) } else { capacity };
             // Allow at least one row; with `batch_size = 2`, the share rounds down and would leave half of the batch
             // empty.
             share(limit, self.all.len()).saturating_sub(held(group)).max(1)
@@ -221,13 +230,14 @@ pub(super) struct RowEnd {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tuning::MAX_HELD_BATCHES;
     use std::iter::empty;
 
     const SINGLE: GroupLimits = GroupLimits { max_running: usize::MAX, parallel_rows: 0 };
     const END: RowEnd = RowEnd { ends_run: true, is_new: true, has_result: true };
 
     fn growing(limits: &[GroupLimits]) -> Groups {
-        Groups { may_grow: true, ..Groups::new(limits.iter().copied(), 100) }
+        Groups { max_batches: MAX_HELD_BATCHES, ..Groups::new(limits.iter().copied(), 100) }
     }
 
     fn start(groups: &mut Groups, group: usize, rows: usize, now: Instant) {

@@ -8,7 +8,6 @@ pub(super) use recovery::{RecoverySchedule, RelayLoad};
 
 use super::{
     batch::{Packer, next_call_len},
-    config::RelayConfig,
     gate::{Role, Slots, not_started},
     log::{log_recovery, log_transition},
     mark::PendingMark,
@@ -83,7 +82,7 @@ pub(super) struct InFlight {
 impl InFlight {
     pub(super) fn new(shared: Arc<RelayShared>, table: Table) -> Self {
         let (group_of_route, called) = shared.router.groups(table);
-        let limits: Vec<_> = called.iter().map(|handlers| limits(handlers, &shared.config)).collect();
+        let limits: Vec<_> = called.iter().map(|handlers| limits(handlers, &shared)).collect();
         let max_running: Vec<_> = limits.iter().map(|limits| limits.max_running).collect();
         let (to_loop, messages) = unbounded_channel();
         Self {
@@ -323,6 +322,11 @@ impl InFlight {
         self.shared.config.max_payload_bytes.saturating_sub(self.payload_bytes)
     }
 
+    /// Records whether the rows of an event type are claimed only to test an open circuit.
+    pub(super) fn set_probed(&mut self, route: usize, is_probed: bool) {
+        self.groups.set_probed(self.group_of_route[route], is_probed);
+    }
+
     pub(super) fn is_route_saturated(&self, route: usize) -> bool {
         self.groups.is_saturated(self.group_of_route[route])
     }
@@ -364,10 +368,13 @@ impl InFlight {
 }
 
 /// Computes the concurrency limits of a group of event types from the settings of its handlers.
-fn limits(handlers: &[&Entry], config: &RelayConfig) -> GroupLimits {
+fn limits(handlers: &[&Entry], shared: &RelayShared) -> GroupLimits {
+    let config = &shared.config;
     let max_running =
         handlers.iter().filter_map(|entry| Some(entry.running.as_ref()?.0)).min().unwrap_or(usize::MAX);
     let parallel_rows = |entry: &&Entry| match entry.batch_size {
+        // With a single writer, calls may have to wait for each other.
+        _ if !shared.store.claims_at_once() => 0,
         Some(size) if handlers.len() == 1 => size * config.concurrency.min(max_running),
         None if !entry.takes_slot => (MAX_SLOTLESS_BATCHES * config.batch_size as usize).min(max_running),
         _ => 0,

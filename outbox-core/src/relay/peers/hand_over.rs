@@ -5,7 +5,8 @@
 //!
 //! 1. `plan` lists the handlers that always get deliveries: independent ones, and those that this relay lacks.
 //! 2. After a claim, [`HandOvers::read`] finds the handlers that are *behind*: they still have an open delivery with the
-//!    ordering key of a claimed row. A call would overtake that delivery, so they get another one.
+//!    ordering key of a claimed row. A call would overtake that delivery, so they get another one. So does a handler whose catch-up
+//!    may still queue older events of the key.
 //! 3. [`HandOvers::take`] chooses the handlers of each row. The relay calls only the others.
 //! 4. When the row ends, `in_flight` wraps its next state in `Transition::HandOver`. A batch handler can be called
 //!    directly before that is written (`first_try`), and needs no delivery if that call succeeds.
@@ -17,11 +18,11 @@
 //! Nothing waits for a handler that is behind. That would need an order across both tables, and let its dead letter
 //! block the others.
 
-use super::plan::Plan;
+use super::{overtaken, plan::Plan};
 use crate::{
     relay::shared::RelayShared,
     router::Router,
-    row::{ClaimedRow, HandlerState},
+    row::{ClaimedRow, HandlerState, RowId},
     store::{
         STORE_TIMEOUT,
         delivery::{Table, queue_key},
@@ -37,6 +38,8 @@ pub(in crate::relay) struct HandOvers<'a> {
     /// The [`queue_key`] of each handler and ordering key that has an open delivery, or will have one when the earlier
     /// rows of this claim are marked.
     open_keys: BTreeSet<String>,
+    /// The rows that a handler doesn't get, because it has had a later one of their key.
+    overtaken: Vec<(RowId, &'a str)>,
 }
 
 impl<'a> HandOvers<'a> {
@@ -48,8 +51,16 @@ impl<'a> HandOvers<'a> {
         table: Table,
         rows: &[ClaimedRow],
     ) -> Option<Self> {
-        let mut hand_overs = Self { plan, router: &shared.router, open_keys: BTreeSet::new() };
-        let keys = if table == Table::Outbox { hand_overs.keys_to_check(rows) } else { BTreeSet::new() };
+        let mut hand_overs =
+            Self { plan, router: &shared.router, open_keys: BTreeSet::new(), overtaken: Vec::new() };
+        if table == Table::Deliveries {
+            return Some(hand_overs);
+        }
+        match Box::pin(overtaken::find(shared, plan, rows)).await {
+            Ok(overtaken) => hand_overs.overtaken = overtaken,
+            Err(error) => return shared.record("claim", Err(error)),
+        }
+        let keys = hand_overs.keys_to_check(rows);
         if !keys.is_empty() {
             let open = with_time_limit(STORE_TIMEOUT, shared.store.open_queue_keys(&keys)).await;
             // Recorded as a claim, so that the next successful claim restores the relay's health.
@@ -88,13 +99,18 @@ impl<'a> HandOvers<'a> {
     /// Returns the handlers that get a delivery of this row, and records them in `row` as done, so that they aren't
     /// called. Rows must be passed in order.
     pub(in crate::relay) fn take(&mut self, route: usize, row: &mut ClaimedRow) -> Vec<String> {
+        let overtaken = self.overtaken.iter().filter(|(id, _)| *id == row.id);
+        row.progress.extend(overtaken.map(|(_, handler)| ((*handler).to_owned(), HandlerState::Done)));
         if self.plan.queues.is_empty() {
             return Vec::new();
         }
 
         // Begin with the handlers that always get deliveries, and those that are behind.
         let key = row.envelope.ordering_key.as_deref();
-        let is_behind = |id: &&str| key.is_some_and(|key| self.open_keys.contains(&queue_key(id, key)));
+        let is_behind = |id: &&str| {
+            key.is_some_and(|key| self.open_keys.contains(&queue_key(id, key)))
+                || self.plan.is_held(id, &row.envelope)
+        };
         let always = self.plan.hand_over[route].iter().map(String::as_str);
         let mut handlers: BTreeSet<_> = self.with_queues(route).filter(is_behind).chain(always).collect();
 

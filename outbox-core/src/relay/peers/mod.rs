@@ -4,7 +4,9 @@
 //! registry before it starts the rows. So a handler that is registered misses no event that is stored afterwards.
 
 mod hand_over;
+mod overtaken;
 mod plan;
+mod receivers;
 mod registration;
 
 pub(super) use hand_over::HandOvers;

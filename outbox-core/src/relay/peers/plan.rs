@@ -6,14 +6,17 @@
 use crate::{
     event::EventName,
     origin::Origin,
+    raise::Envelope,
     relay::{config::RelayConfig, gate::OpenRoute},
     router::Router,
     store::{
         Control,
-        delivery::{Table, queue_event},
+        catch_up::Job,
+        delivery::{Table, queue_event, split_queue_name},
     },
-    tuning::HEARTBEAT_EXPIRY,
+    tuning::{HEARTBEAT_EXPIRY, OCCURRED_AT_TOLERANCE},
 };
+use chrono::{DateTime, Utc};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -26,6 +29,11 @@ pub(crate) struct Plan {
     pub(super) version: String,
     /// For each event type of the router, the ids of the handlers that always get a delivery instead of a call.
     pub(super) hand_over: Vec<Vec<String>>,
+    /// For each event type of the router, the handlers that may have begun to take it after other events, each with the latest time
+    /// of an event that can be older than its subscription.
+    pub(super) added: Vec<Vec<(String, DateTime<Utc>)>>,
+    /// The unfinished catch-ups of handlers with a queue.
+    catch_ups: Vec<Job>,
     /// The ids of the handlers that have a queue.
     pub(in crate::relay) queues: BTreeSet<String>,
     /// The ids of the handlers that need a queue, because they are `independent` or are missing from its router.
@@ -55,6 +63,18 @@ impl Plan {
     pub(in crate::relay) fn open(&self, table: Table) -> &[OpenRoute] {
         &self.open[table as usize]
     }
+
+    /// Whether a handler has to wait for a catch-up before it gets an event.
+    pub(in crate::relay) fn is_held(&self, handler: &str, event: &Envelope) -> bool {
+        self.catch_ups.iter().any(|job| job.handler == handler && job.holds(event))
+    }
+
+    /// Whether all ordered rows with this stored name wait for a catch-up, so that claiming them is useless.
+    pub(in crate::relay) fn are_all_held(&self, stored: &EventName) -> bool {
+        split_queue_name(&stored.name).is_some_and(|(handler, event)| {
+            self.catch_ups.iter().any(|job| job.handler == handler && job.holds_all(event))
+        })
+    }
 }
 
 impl Planner<'_> {
@@ -63,6 +83,9 @@ impl Planner<'_> {
         let mut plan =
             Plan { version: control.version.clone(), queues: control.queues.clone(), ..Plan::default() };
         plan.has_abandoned_catch_up = control.abandoned_catch_ups().next().is_some();
+        plan.catch_ups
+            .extend(control.catch_ups.iter().filter(|job| control.queues.contains(&job.handler)).cloned());
+        let with_several_events = self.with_several_events();
         let independent: HandlerIds<'_> =
             router.subscribers().filter(|own| own.is_independent).map(|own| own.id).collect();
         plan.needed.extend(independent.iter().map(|id| (*id).to_owned()));
@@ -72,6 +95,8 @@ impl Planner<'_> {
             let names = router.names_of(route);
             let ours: HandlerIds<'_> = router.readers(route).collect();
             let missing = &control.owed(&names, route.version) - &ours;
+            let added = ours.union(&missing).filter(|id| with_several_events.contains(**id));
+            plan.added.push(added.map(|id| ((*id).to_owned(), self.added_until(id, route))).collect());
 
             // Leave the event to relays that have the missing handlers. Without such relays, those handlers need
             // queues.
@@ -106,6 +131,22 @@ impl Planner<'_> {
                 .extend(queued.map(|route| OpenRoute { route, hands_over: false }));
         }
         plan
+    }
+
+    /// Returns the handlers that take or have taken more than one event or version, in any build.
+    fn with_several_events(&self) -> HandlerIds<'_> {
+        let mut seen = HandlerIds::new();
+        let readers = self.router.routes().iter().flat_map(|route| self.router.readers(route));
+        let registered = self.control.registry.handlers.iter().filter(|(_, handler)| {
+            handler.events.values().map(|subscription| subscription.reads.len()).sum::<usize>() > 1
+        });
+        readers.filter(|id| !seen.insert(*id)).chain(registered.map(|(id, _)| id.as_str())).collect()
+    }
+
+    fn added_until(&self, id: &str, route: &EventName) -> DateTime<Utc> {
+        let since =
+            self.control.registry.handlers.get(id).and_then(|handler| handler.subscribed_since(route));
+        since.map_or(DateTime::<Utc>::MAX_UTC, |since| since + OCCURRED_AT_TOLERANCE)
     }
 
     fn is_ordinary(&self, id: &str) -> bool {

@@ -21,8 +21,8 @@ use crate::{
     operate::{OperateError, finish_catch_up},
     origin::log,
     store::{
-        LOCK_TIMEOUT, Purge, PurgeTarget, Renewal, RenewalReport, RetryFailing, STORE_TIMEOUT, StoreError,
-        StoreErrorKind,
+        LOCK_TIMEOUT, Purge, PurgeCursor, PurgeTarget, Renewal, RenewalReport, RetryFailing, STORE_TIMEOUT,
+        StoreError, StoreErrorKind,
         delivery::{Table, event_type_of},
         with_time_limit,
     },
@@ -235,7 +235,8 @@ impl Upkeep {
         }
     }
 
-    async fn finish_abandoned(&self) -> Result<(), StoreError> {
+    /// Finishes the catch-ups that no process continues, which hold up deliveries and purges.
+    pub(super) async fn finish_abandoned(&self) -> Result<(), StoreError> {
         let control = self.peers.control().await?;
         for job in control.abandoned_catch_ups() {
             match finish_catch_up(&*self.shared.store, job.clone(), &control, self.shared.now).await {
@@ -244,7 +245,7 @@ impl Upkeep {
                 Err(refusal) => return Err(StoreError::new(StoreErrorKind::Other, refusal.to_string())),
             }
         }
-        Ok(())
+        self.peers.read_control().await.map(drop)
     }
 
     async fn follow_schedules(&self, mut stop: watch::Receiver<bool>) {
@@ -262,13 +263,15 @@ impl Upkeep {
 
     async fn purge_and_report(&self, mut stop: watch::Receiver<bool>) {
         let mut unhandled = Unhandled::default();
+        let mut purges: Vec<_> =
+            due_purges(&self.shared.config.retention).map(|purge| (purge, PurgeCursor::default())).collect();
         let mut delay = MAX_FIRST_PURGE_DELAY.mul_f64(fastrand::f64());
         while sleep_unless_stopped(delay, &mut stop).await {
             let started = Instant::now();
             let mut reached =
                 self.attempt("correct due times", clock::correct_due_times(&self.shared, &stop)).await;
-            for (operation, target, older_than) in due_purges(&self.shared.config.retention) {
-                reached &= self.attempt(operation, self.purge(target, older_than, &stop)).await;
+            for ((operation, target, older_than), cursor) in &mut purges {
+                reached &= self.attempt(operation, self.purge(*target, *older_than, cursor, &stop)).await;
             }
             reached &= self.attempt("look for unhandled events", unhandled.report(&self.peers)).await;
             // The relay is unhealthy until the failed step succeeds, so retry soon after an outage. But don't retry
@@ -284,13 +287,14 @@ impl Upkeep {
         &self,
         target: PurgeTarget,
         older_than: Duration,
+        cursor: &mut PurgeCursor,
         stop: &watch::Receiver<bool>,
     ) -> Result<(), StoreError> {
         let purge = Purge { target, older_than, limit: MAX_CHUNK_ROWS, now: self.shared.now };
         let limit = if self.shared.store.has_archive() { Duration::MAX } else { STORE_TIMEOUT };
         let mut deleted = 0;
         loop {
-            let purged = with_time_limit(limit, self.shared.store.purge(&purge)).await?;
+            let purged = with_time_limit(limit, self.shared.store.purge_from(&purge, cursor)).await?;
             deleted += purged.rows;
             if purged.busy || purged.rows < u64::from(MAX_CHUNK_ROWS) || *stop.borrow() {
                 break;

@@ -2,16 +2,23 @@
 //!
 //! A relay whose schedule or function disagrees with the stored occurrence replaces it, but only after the relay that stored it has
 //! stopped. Otherwise old and new relays would undo each other's work throughout a deploy.
+//!
+//! Missed occurrences are made up by the same cursor, which then advances by one occurrence whenever the stored one has finished.
 
-use super::next_occurrence::{MAX_COUNTED, Next, corrected, first_after, following};
+use super::next_occurrence::{Next, anew, corrected, first_after, following};
 use crate::{
-    event::MessageId,
+    clock::wall_time,
+    event::{EventName, MessageId},
     operate::{BlockedSchedule, blocked_schedules, overdue_schedules},
     origin::{Origin, log},
     raise::Envelope,
     relay::{peers::Peers, shared::RelayShared},
     router::recurring::Recurring,
-    store::{Control, Cursor, STORE_TIMEOUT, ScheduleAdvance, StoreError, StoreErrorKind, with_time_limit},
+    row::ErrorClass,
+    store::{
+        Control, Cursor, DroppedOccurrences, Pause, STORE_TIMEOUT, ScheduleAdvance, StoreError,
+        StoreErrorKind, delivery::split_queue_name, with_time_limit,
+    },
     tuning::{HEARTBEAT_INTERVAL, LOG_REPEAT_INTERVAL},
     wake::wake_local_relays_of,
 };
@@ -37,12 +44,16 @@ pub(in crate::relay) struct Schedules {
     blocked: BTreeMap<BlockedSchedule, Instant>,
     /// For each schedule, the differing expression of another relay that was logged.
     conflicts: BTreeMap<String, String>,
+    /// For each schedule, the last occurrence that this relay has waited for, and since when.
+    awaited: BTreeMap<String, (Option<MessageId>, DateTime<Utc>)>,
 }
 
 /// What to do about the stored occurrence of a schedule.
 enum Step {
     /// Nothing until it is due.
     Keep(DateTime<Utc>),
+    /// Nothing until it has finished, or a pause has ended.
+    Wait,
     /// Store the next one.
     Advance(Next),
     /// Store another one in its place.
@@ -57,6 +68,7 @@ impl Schedules {
             compared: BTreeMap::new(),
             blocked: BTreeMap::new(),
             conflicts: BTreeMap::new(),
+            awaited: BTreeMap::new(),
         }
     }
 
@@ -110,11 +122,15 @@ impl Schedules {
             let (next, replaces, follows) =
                 match self.step(shared, schedule, cursor.as_ref(), control).await? {
                     Step::Keep(due) => return Ok(due),
+                    Step::Wait => return Ok(self.next_check(schedule, last, now)),
                     Step::Advance(next) => (next, None, last.filter(|_| !schedule.may_overlap)),
                     Step::Replace(next) => (next, last, None),
                 };
             let declaration = Some(schedule.timetable.declaration());
-            let to = Cursor { due: next.due, after: next.after, relay: shared.name.clone(), declaration };
+            let earlier = cursor.and_then(|cursor| cursor.dropped).filter(|dropped| dropped.is_recent(now));
+            let dropped = earlier.into_iter().chain(next.dropped).reduce(DroppedOccurrences::and);
+            let to =
+                Cursor { due: next.due, after: next.after, relay: shared.name.clone(), declaration, dropped };
             let to = serde_json::json!(to).to_string();
             let event = &occurrence(shared, schedule, next.due, now)?;
             let request = ScheduleAdvance {
@@ -133,10 +149,8 @@ impl Schedules {
                             .await?,
                     );
                 }
-                // Another relay was faster, or the last occurrence still runs. The checks become rarer while it does.
-                let running_for = cursor.map_or(TimeDelta::zero(), |cursor| now - cursor.due);
-                let soon = now + running_for.max(TimeDelta::seconds(1));
-                return Ok(schedule.timetable.next_after(now).map_or(soon, |next| next.min(soon)));
+                // Another relay was faster, or the last occurrence still runs.
+                return Ok(self.next_check(schedule, last, now));
             }
             log_stored(schedule, &next, replaces.is_some());
             if next.due <= now {
@@ -144,6 +158,21 @@ impl Schedules {
             }
             stored = Some(to);
         }
+    }
+
+    /// Returns when to check a schedule again that waits for its `stored` occurrence. The checks become rarer while it does.
+    fn next_check(
+        &mut self,
+        schedule: &Recurring,
+        stored: Option<MessageId>,
+        now: DateTime<Utc>,
+    ) -> DateTime<Utc> {
+        let awaited = self.awaited.entry(schedule.name.clone()).or_insert((stored, now));
+        if awaited.0 != stored {
+            *awaited = (stored, now);
+        }
+        let soon = now + (now - awaited.1).max(TimeDelta::seconds(1));
+        schedule.timetable.next_after(now).map_or(soon, |next| next.min(soon))
     }
 
     fn log_blocked(&mut self, found: Vec<BlockedSchedule>) {
@@ -177,7 +206,7 @@ impl Schedules {
         control: &Control,
     ) -> Result<Step, StoreError> {
         let now = control.at;
-        let ended = || failed(schedule, &format!("it never fires after {now}"));
+        let ended = || never_fires(schedule, now);
         let Some(cursor) = cursor else {
             return first_after(schedule, now).map(Step::Advance).ok_or_else(ended);
         };
@@ -187,7 +216,7 @@ impl Schedules {
             self.log_conflict(schedule, cursor);
         }
         if cursor.due <= now {
-            return following(schedule, cursor, now).map(Step::Advance).ok_or_else(ended);
+            return step_after(shared, schedule, cursor, control).await;
         }
         // The owner of a cursor without a declaration neither corrects it nor undoes a correction, so the occurrence would repeat.
         if let Some(next) =
@@ -233,6 +262,44 @@ impl Schedules {
     }
 }
 
+/// Decides what follows a stored occurrence that is due.
+async fn step_after(
+    shared: &RelayShared,
+    schedule: &Recurring,
+    cursor: &Cursor,
+    control: &Control,
+) -> Result<Step, StoreError> {
+    let now = control.at;
+    let next = following(schedule, cursor, now).ok_or_else(|| never_fires(schedule, now))?;
+    if !next.is_missed {
+        return Ok(Step::Advance(next));
+    }
+    let stored = schedule.message_id(cursor.due);
+    // This is checked first, so that a skip between the two reads isn't mistaken for a delivery.
+    if schedule.makes_up() {
+        let unfinished = with_time_limit(STORE_TIMEOUT, shared.store.unfinished_rows(stored)).await?;
+        if unfinished.iter().any(|(_, name)| is_awaited(shared, control, name)) {
+            return Ok(Step::Wait);
+        }
+    }
+    let row = with_time_limit(STORE_TIMEOUT, shared.store.find(stored)).await?;
+    if row.is_some_and(|row| matches!(row.last_error, Some((ErrorClass::Skipped, _)))) {
+        return anew(schedule, cursor, now).map(Step::Advance).ok_or_else(|| never_fires(schedule, now));
+    }
+    // After a restore, an operator decides during this pause whether the missed occurrences had run.
+    let is_paused = control.pauses.iter().any(|entry| entry.pause == Pause::All);
+    Ok(if is_paused { Step::Wait } else { Step::Advance(next) })
+}
+
+/// Whether the next missed occurrence waits for an unfinished row with this stored name. It doesn't wait for the delivery of a
+/// missing or paused handler, which would hold up the event's other handlers.
+fn is_awaited(shared: &RelayShared, control: &Control, stored: &EventName) -> bool {
+    let Some((id, _)) = split_queue_name(&stored.name) else { return true };
+    let runs = control.runs(id, |_| true) || shared.router.subscribers().any(|own| own.id == id);
+    let handler = Pause::Handler(id.to_owned());
+    runs && !control.pauses.iter().any(|entry| entry.pause.covers(&handler))
+}
+
 /// Builds the event of an occurrence. A store counts its `give_up_after` from when it is stored, if that is after its time.
 fn occurrence(
     shared: &RelayShared,
@@ -241,9 +308,14 @@ fn occurrence(
     now: DateTime<Utc>,
 ) -> Result<Envelope, StoreError> {
     let event = schedule.occurrence(due).map_err(|reason| failed(schedule, &reason))?;
-    // The clock of a test doesn't apply to the insert.
-    let late = (now - due).to_std().ok().filter(|_| shared.now.is_none()).unwrap_or_default();
+    // A pass at a given time doesn't insert at that time.
+    let stored_at = if shared.now.is_some() { wall_time() } else { now };
+    let late = (stored_at - due).to_std().unwrap_or_default();
     Ok(event.with_time_left(schedule.give_up_after.map(|limit| limit.saturating_sub(late))))
+}
+
+fn never_fires(schedule: &Recurring, now: DateTime<Utc>) -> StoreError {
+    failed(schedule, &format!("it never fires after {now}"))
 }
 
 fn failed(schedule: &Recurring, reason: &str) -> StoreError {
@@ -253,14 +325,19 @@ fn failed(schedule: &Recurring, reason: &str) -> StoreError {
     )
 }
 
-fn log_stored(recurring: &Recurring, Next { due, skipped, .. }: &Next, is_replacement: bool) {
+fn log_stored(recurring: &Recurring, next: &Next, is_replacement: bool) {
+    let Next { due, skipped, .. } = next;
     let schedule = &recurring.name;
-    let at_least = (*skipped == MAX_COUNTED).then_some(true);
+    let at_least = (*skipped == DroppedOccurrences::MAX_COUNTED).then_some(true);
     if is_replacement {
         log!(info, schedule, %due, "the schedule, its function or the rules of its zone have changed, so its next occurrence was replaced");
+    } else if next.dropped.is_some() {
+        log!(warn, schedule, skipped, at_least, next = %due, "occurrences were skipped, because only the newest {} are made up", DroppedOccurrences::LIMIT);
     } else if *skipped > 0 && recurring.may_overlap {
         log!(warn, schedule, skipped, at_least, next = %due, "occurrences were skipped, because no relay with the schedule was running");
     } else if *skipped > 0 {
         log!(warn, schedule, skipped, at_least, next = %due, "occurrences were skipped, because an earlier one was unfinished, or no relay with the schedule was running");
+    } else if next.is_missed {
+        log!(info, schedule, %due, "a missed occurrence is made up");
     }
 }

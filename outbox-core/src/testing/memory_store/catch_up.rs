@@ -2,12 +2,12 @@
 
 use super::MemoryStore;
 use crate::{
-    row::{OperatorAction, OutboxRow},
+    row::{HandlerState, OperatorAction, OutboxRow},
     store::{
         catch_up::{Job, Reached, Step},
-        delivery::{Table, queue_key, queue_name},
+        delivery::{Table, event_type_of, queue_key, queue_name},
     },
-    store_rules::{past, past_row},
+    store_rules::{is_open, is_unhandled, past, past_row},
 };
 use std::collections::BTreeSet;
 
@@ -37,14 +37,23 @@ impl MemoryStore {
                 == (row.envelope.message_id, row.envelope.occurred_at)
                 && copy.envelope.event_type == queue_name(&handler, &row.envelope.event_type)
         };
-        let delivery = |id| deliveries.rows.values().rfind(|copy| is_copy(copy, &outbox.rows[&id])).map(past);
-        let others = deliveries.rows.values().filter(|copy| copy.finished_at.is_none() && !has_header(copy));
+        let delivery = |id| {
+            let copy = deliveries.rows.values().rfind(|copy| is_copy(copy, &outbox.rows[&id]))?;
+            Some(past(copy).of_delivery(&copy.progress))
+        };
+        let is_selected = |copy: &OutboxRow| {
+            step.job.selects(event_type_of(&copy.envelope.event_type), &copy.envelope.headers)
+        };
+        let others = deliveries.rows.values().filter(|copy| is_open(copy) && !is_selected(copy));
         let others: BTreeSet<_> = others.filter_map(|copy| copy.envelope.ordering_key.as_ref()).collect();
         let keys = rows.iter().filter_map(|row| row.key.clone());
         let mixed = keys.filter(|key| others.contains(&queue_key(&handler, key))).collect();
         let chosen = step.choose(&rows, &busy, &mixed, outbox.deleted_until, delivery);
         let to_copy = if step.dry_run { &[][..] } else { &chosen[..] };
         for id in to_copy {
+            if let Some(row) = outbox.rows.get_mut(id).filter(|row| is_unhandled(row)) {
+                row.progress.insert(handler.clone(), HandlerState::Done);
+            }
             let row = OutboxRow { give_up_at: None, ..outbox.rows[id].clone() };
             let replaced = deliveries.rows.values().filter(|copy| is_copy(copy, &row));
             let replaced: Vec<_> = replaced.map(|copy| copy.id).collect();

@@ -68,8 +68,9 @@ impl Tables {
         now: DateTime<Utc>,
     ) {
         let effects = self.effects.iter().filter(|((id, _), _)| *id == from);
-        let copies: Vec<_> =
-            effects.map(|((_, handler), effect)| ((to, handler.clone()), effect.clone())).collect();
+        let copies: Vec<_> = effects
+            .map(|((_, handler), effect)| ((to, handler.clone()), effect.clone().for_new_id()))
+            .collect();
         self.effects.extend(copies);
         for handler in handlers {
             self.forbid_call(to, &handler, now);

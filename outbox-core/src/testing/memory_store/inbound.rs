@@ -6,10 +6,10 @@ use crate::{
     event::EventName,
     raise::Envelope,
     store::{StoreError, StoreErrorKind, delivery::Table},
-    store_rules::new_row,
+    store_rules::{awaits_copy, new_row},
 };
 use async_trait::async_trait;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 #[async_trait]
 impl InboundStore for MemoryStore {
@@ -37,13 +37,22 @@ impl InboundStore for MemoryStore {
             events = new;
         }
         let ids = BTreeSet::from_iter(KnownEvents::ids_of(&events));
+        let mut replaceable = BTreeMap::new();
         let mut known = KnownEvents::default();
         for row in tables.rows.values().filter(|row| ids.contains(&row.envelope.message_id)) {
-            known.add(row.envelope.message_id, &row.envelope.headers);
+            let Envelope { message_id, event_type, ordering_key, headers, .. } = &row.envelope;
+            known.add(*message_id, event_type, ordering_key.as_deref(), headers);
+            if awaits_copy(row) {
+                known.allow_copy(row.envelope.message_id);
+                replaceable.insert(row.envelope.message_id, row.id);
+            }
         }
         for event in known.without_copies(&events) {
+            if let Some(old) = replaceable.get(&event.message_id) {
+                tables.rows.remove(old);
+            }
+            stored += u64::from(!event.is_unhandled());
             tables.insert(new_row(event, now));
-            stored += 1;
         }
         Ok(Some(stored))
     }
@@ -54,6 +63,18 @@ impl InboundStore for MemoryStore {
 
     async fn positions(&self, subscription: &str) -> Result<Positions, StoreError> {
         Ok(self.lock().positions.get(subscription).cloned().unwrap_or_default())
+    }
+
+    async fn position_names(&self) -> Result<Vec<String>, StoreError> {
+        let mut names = Vec::new();
+        for (subscription, positions) in &self.lock().positions {
+            names.extend(positions.keys().map(|partition| format!("{subscription}/{partition}")));
+        }
+        Ok(names)
+    }
+
+    async fn has_purged(&self) -> Result<bool, StoreError> {
+        Ok(self.lock().deleted_until.is_some())
     }
 
     async fn unfinished_of(&self, stored: &EventName, limit: u32) -> Result<u32, StoreError> {

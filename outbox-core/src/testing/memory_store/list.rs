@@ -3,7 +3,7 @@
 use super::{MemoryStore, Tables};
 use crate::{
     operate::{ListPage, ListRequest, OperateError, RowDetails},
-    raise::Envelope,
+    raise::{Envelope, ReceiverIds},
     row::{OutboxRow, RowId},
     store::delivery::Table,
     store_rules::{HistoryEntry, fits, is_replayed, is_unresolved, listed},
@@ -30,8 +30,12 @@ impl MemoryStore {
         let limit = request.bounded_limit() as usize;
         let is_full = limit > 0 && found.len() >= limit;
         found.truncate(limit);
-        let rows: Vec<_> =
-            found.into_iter().map(|row| listed(row, &tables.copies(row), request.contents)).collect();
+        let contents = request.contents || request.headers;
+        let mut rows: Vec<_> =
+            found.into_iter().map(|row| listed(row, &tables.copies(row), contents)).collect();
+        if !request.contents {
+            rows.iter_mut().flat_map(|row| &mut row.contents).for_each(|contents| contents.payload.clear());
+        }
         let next = if is_full { rows.last().map(|row| row.id) } else { last_read };
         ListPage { next, rows, unreadable: Vec::new() }
     }
@@ -44,7 +48,8 @@ impl MemoryStore {
             listed(row, &tables.copies(row), contents),
             entries.map(HistoryEntry::listed).collect(),
             tables.of_message(&row.envelope).map(|row| row.id).collect(),
-        ))
+        )
+        .with_receivers(ReceiverIds::of(&row.envelope.headers)))
     }
 }
 

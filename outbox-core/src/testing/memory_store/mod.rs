@@ -15,10 +15,12 @@ mod progress;
 mod signals;
 
 use crate::{
+    clock::test_time,
     consume::Positions,
     event::{EventName, MessageId},
     handler::{Canceller, States},
     origin::Origin,
+    raise::ReceiverIds,
     row::{ErrorClass, OutboxRow, Recovery, RowId, Status},
     store::{
         Announcement, ClaimRequest, Claimed, Control, Effect, EffectChange, HandlerSets, LiveRelay, Mark,
@@ -30,6 +32,7 @@ use crate::{
     },
     store_rules::{
         HistoryEntry, after, age, before, is_ahead, is_expired, is_open, make_due, new_row, retry_early,
+        waits_until,
     },
     wake::OutboxName,
 };
@@ -45,7 +48,7 @@ use tokio::time::Instant;
 
 /// An outbox in memory. Clones share the rows.
 ///
-/// It uses tokio's clock, so tests can pause it.
+/// It uses tokio's clock, so tests can pause it, and follows the clock of a [`TestRelay`](super::TestRelay).
 #[derive(Clone, Debug)]
 pub struct MemoryStore {
     /// The outbox table, with the handler subscriptions, and the table of per-handler queues. Lock them in this order.
@@ -89,7 +92,7 @@ struct Tables {
 
 impl MemoryStore {
     fn now(&self) -> DateTime<Utc> {
-        self.started.0 + self.started.1.elapsed()
+        test_time().unwrap_or_else(|| self.started.0 + self.started.1.elapsed())
     }
 
     /// Returns `requested`, or the store's current time if it is `None`.
@@ -105,6 +108,14 @@ impl MemoryStore {
     /// Returns the recorded failed attempts of the rows in the outbox table, in the order in which they first happened.
     pub fn history(&self) -> Vec<HistoryEntry> {
         self.lock().history.clone()
+    }
+
+    pub(super) fn waiting(&self, table: Table, after: DateTime<Utc>, limit: usize) -> Vec<OutboxRow> {
+        let tables = self.table(table);
+        let is_waiting = |row: &&OutboxRow| row.finished_at.is_none() && waits_until(row) > after;
+        let mut rows: Vec<_> = tables.rows.values().filter(is_waiting).collect();
+        rows.sort_by_key(|row| waits_until(row));
+        rows.into_iter().take(limit).cloned().collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, Tables> {
@@ -283,6 +294,23 @@ impl OutboxStore for MemoryStore {
         Ok(open.filter(|key| keys.contains(*key)).cloned().collect())
     }
 
+    async fn next_handled(
+        &self,
+        handler: &str,
+        rows: &[(String, RowId)],
+    ) -> Result<BTreeMap<RowId, RowId>, StoreError> {
+        let tables = self.lock();
+        let has_had = |row: &&OutboxRow| {
+            (row.progress.contains_key(handler) && ReceiverIds::admit(&row.envelope.headers, handler))
+                || tables.effects.contains_key(&(row.envelope.message_id, handler.to_owned()))
+        };
+        let next = |(key, id): &(String, RowId)| {
+            let later = tables.of_key(key).filter(|row| row.id > *id);
+            Some((*id, later.take_while(|row| row.claims > 0).find(has_had)?.id))
+        };
+        Ok(rows.iter().filter_map(next).collect())
+    }
+
     async fn take_permits(&self, request: &PermitRequest<'_>) -> Result<Permits, StoreError> {
         let mut tables = self.lock();
         let last = tables.permits.entry(request.handler.to_owned()).or_default();
@@ -291,6 +319,10 @@ impl OutboxStore for MemoryStore {
             *last = taken_until;
         }
         Ok(permits)
+    }
+
+    async fn clock(&self) -> Result<DateTime<Utc>, StoreError> {
+        Ok(self.now())
     }
 
     async fn change_effect(&self, change: &EffectChange<'_>) -> Result<Option<Effect>, StoreError> {

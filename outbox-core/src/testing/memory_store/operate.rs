@@ -4,15 +4,15 @@ use super::{MemoryStore, Tables};
 use crate::{
     event::MessageId,
     operate::{
-        BlockedKey, BlockedSchedule, Erase, ListPage, ListRequest, OperateError, OutboxOperator, RowDetails,
-        Signals,
+        BlockedKey, BlockedSchedule, Erase, ListPage, ListRequest, OperateError, OutboxOperator, Repair,
+        RowDetails, Signals,
         allowed::RowState,
         both_tables::{list_both, only_for_events},
     },
-    row::{OutboxRow, RowId},
-    store::{EffectState, OutboxStore, Pause, PauseEntry, StoreError, delivery::Table},
+    row::{OperatorAction, OutboxRow, RowId},
+    store::{OutboxStore, Pause, PauseEntry, Repeat, StoreError, delivery::Table},
     store_rules::{
-        Rule, is_unresolved, lose_attempt, make_due, new_replay, operated, permit, process_again,
+        Rule, consent, is_unresolved, lose_attempt, make_due, new_replay, operated, permit, process_again,
         resolve_if_earlier, skip, uncertain_handlers,
     },
 };
@@ -29,26 +29,68 @@ impl MemoryStore {
         let table = Table::of(id);
         action(&mut self.table(table), table.id(id)).map_err(|error| table.refused(error))
     }
+
+    fn replay_row(
+        &self,
+        id: RowId,
+        repeat: Repeat,
+        action: OperatorAction,
+        now: DateTime<Utc>,
+    ) -> Result<RowId, OperateError> {
+        let (dead, new) = self.act(id, |tables, id| {
+            let dead = tables.permitted(id, now, RowState::replay)?.clone();
+            let new = tables.insert(new_replay(&dead, action, now));
+            Ok((dead, new))
+        })?;
+        let consent = consent(&dead, repeat);
+        self.lock()
+            .effects
+            .retain(|(message, _), effect| *message != dead.envelope.message_id || !consent.covers(effect));
+        Ok(Table::of(id).id(new))
+    }
+
+    fn skip_row(
+        &self,
+        id: RowId,
+        by: &str,
+        reason: Option<&str>,
+        now: DateTime<Utc>,
+    ) -> Result<(), OperateError> {
+        let (message, shown) = self.act(id, |tables, id| {
+            let row = tables.permitted(id, now, RowState::skip)?;
+            skip(row, by, reason, now);
+            let message = row.envelope.clone();
+            let replay = row.replay;
+            tables.resolve_earlier(id, now);
+            let earlier = tables.of_message(&message).filter(|row| row.replay < replay);
+            Ok((message.message_id, earlier.flat_map(uncertain_handlers).collect::<Vec<_>>()))
+        })?;
+        // The consent that a replay has given ends with that replay.
+        for handler in shown {
+            self.lock().forbid_call(message, &handler, now);
+        }
+        Ok(())
+    }
 }
 
 #[async_trait]
 impl OutboxOperator for MemoryStore {
-    async fn replay(&self, id: RowId, by: &str, reason: Option<&str>) -> Result<RowId, OperateError> {
-        OperateError::check_texts(by, reason)?;
-        let now = self.now();
-        let mut repeated = Vec::new();
-        let replay = self.act(id, |tables, id| {
-            let dead = tables.permitted(id, now, RowState::replay)?;
-            repeated.extend(
-                uncertain_handlers(dead).into_iter().map(|handler| (dead.envelope.message_id, handler)),
-            );
-            let replay = new_replay(dead, operated(by, reason), now);
-            Ok(tables.insert(replay))
-        });
-        self.lock()
-            .effects
-            .retain(|call, effect| effect.state != EffectState::Uncertain || !repeated.contains(call));
-        replay.map(|new| Table::of(id).id(new))
+    async fn repair_batch(
+        &self,
+        repair: Repair<'_>,
+        ids: &[RowId],
+        now: Option<DateTime<Utc>>,
+    ) -> Result<Vec<Result<RowId, OperateError>>, StoreError> {
+        let now = self.at(now);
+        let result = |id: RowId| match repair {
+            Repair::Replay { repeat, by, reason } => self.replay_row(id, repeat, operated(by, reason), now),
+            Repair::Skip { by, reason } => self.skip_row(id, by, reason, now).map(|()| id),
+            Repair::RetryNow => self.act(id, |tables, stored| {
+                make_due(tables.permitted(stored, now, RowState::retry_now)?, now);
+                Ok(id)
+            }),
+        };
+        Ok(ids.iter().copied().map(result).collect())
     }
 
     async fn process_again(&self, id: RowId, by: &str, reason: Option<&str>) -> Result<RowId, OperateError> {
@@ -71,40 +113,11 @@ impl OutboxOperator for MemoryStore {
     }
 
     async fn erase_messages(&self, request: &Erase<'_>, messages: &[MessageId]) -> Result<u64, StoreError> {
-        Ok(self.erase_unclaimed(request, messages))
+        Ok(self.erase_rows(request, messages))
     }
 
-    async fn skip_at(
-        &self,
-        id: RowId,
-        by: &str,
-        reason: Option<&str>,
-        now: Option<DateTime<Utc>>,
-    ) -> Result<(), OperateError> {
-        OperateError::check_texts(by, reason)?;
-        let now = self.at(now);
-        let (message, shown) = self.act(id, |tables, id| {
-            let row = tables.permitted(id, now, RowState::skip)?;
-            skip(row, by, reason, now);
-            let message = row.envelope.clone();
-            let replay = row.replay;
-            tables.resolve_earlier(id, now);
-            let earlier = tables.of_message(&message).filter(|row| row.replay < replay);
-            Ok((message.message_id, earlier.flat_map(uncertain_handlers).collect::<Vec<_>>()))
-        })?;
-        // The consent that a replay has given ends with that replay.
-        for handler in shown {
-            self.lock().forbid_call(message, &handler, now);
-        }
-        Ok(())
-    }
-
-    async fn retry_now_at(&self, id: RowId, now: Option<DateTime<Utc>>) -> Result<(), OperateError> {
-        let now = self.at(now);
-        self.act(id, |tables, id| {
-            make_due(tables.permitted(id, now, RowState::retry_now)?, now);
-            Ok(())
-        })
+    async fn received_events(&self) -> Result<Option<Box<dyn OutboxOperator>>, StoreError> {
+        Ok(None)
     }
 
     async fn release_at(&self, id: RowId, now: Option<DateTime<Utc>>) -> Result<(), OperateError> {

@@ -61,7 +61,7 @@ const _: () = {
     use __o::WithoutEntity as _;
     ::core::assert!(
         __o::Settings:: < Order > ::AGREE,
-        "the aggregate and the `OutboxEntity` of its root differ in name, tables, version column or numbering, so their events would lose their order; make them equal"
+        "the aggregate and the `OutboxEntity` of its root differ in name, tables, version column, numbering or headers, so their events would lose their order or a header; make them equal"
     );
     __o::inventory::submit!(__o::on_save::RegisteredAggregate::of:: < Order > ());
     #[allow(dead_code)]

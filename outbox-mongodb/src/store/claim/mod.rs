@@ -5,10 +5,14 @@
 //! won.
 
 mod avoided;
+mod due_check;
+mod handled_ahead;
 mod ordered;
 mod recover;
 mod unordered;
 
+pub(super) use due_check::may_have_due_rows;
+pub(super) use handled_ahead::next_handled;
 pub(super) use ordered::ordered;
 pub(super) use recover::recover;
 pub(super) use unordered::unordered;

@@ -3,7 +3,7 @@
 use crate::{
     db::{Db, Name, Result, Time},
     rows::{binary, date, live_queues, progress_entry, queued_event},
-    setup::index,
+    setup::{has_aggregate_index, index},
 };
 use mongodb::bson::{Bson, Document, doc};
 use outbox_core::{
@@ -31,6 +31,9 @@ pub(super) async fn choose_index(
     if let Some(id) = filter.message_id {
         return Ok((index::MESSAGE, vec![doc! { "message_id": binary(id.as_uuid()) }]));
     }
+    if let Some(time) = filter.finished_since {
+        return Ok((index::FINISHED, vec![doc! { "finished_at": { "$gte": date(time) } }]));
+    }
     let due = doc! { "$lte": date(now) };
     let later = doc! { "$gt": date(now) };
     let none = doc! { "$exists": false };
@@ -46,9 +49,11 @@ pub(super) async fn choose_index(
             ));
         }
         StateFilter::Status(status @ (Status::Dead | Status::Dispatched)) => {
-            return Ok((index::ID, vec![doc! { "status": status.as_str() }]));
+            return Ok((index_of_all(db, table, filter).await?, vec![doc! { "status": status.as_str() }]));
         }
-        StateFilter::Any if filter.claimed_by.is_none() => return Ok((index::ID, Vec::new())),
+        StateFilter::Any if filter.claimed_by.is_none() => {
+            return Ok((index_of_all(db, table, filter).await?, Vec::new()));
+        }
         StateFilter::Status(status) => doc! { "status": status.as_str() },
         StateFilter::Waiting => doc! { "lease": &none, "$or": [{ "available_at": due }, { "error": none }] },
         StateFilter::Ready => doc! { "lease": none, "turn_at": due },
@@ -72,6 +77,12 @@ pub(super) async fn choose_index(
     Ok((index::QUEUE, vec![doc! { "queue": { "$exists": true, "$in": queues } }, waits]))
 }
 
+/// Chooses the index for a filter that can match dispatched rows.
+async fn index_of_all(db: &Db, table: Table, filter: &ListFilter) -> Result<&'static str> {
+    let uses_index = table == Table::Outbox && filter.has_aggregate_id() && has_aggregate_index(db).await?;
+    Ok(if uses_index { index::AGGREGATE } else { index::ID })
+}
+
 /// Returns the query conditions for the parts of a list filter that compare single fields.
 pub(super) fn field_conditions(table: Table, filter: &ListFilter, now: Time) -> Vec<Document> {
     // The name and the key of a delivery begin with its handler.
@@ -93,6 +104,10 @@ pub(super) fn field_conditions(table: Table, filter: &ListFilter, now: Time) -> 
         ("event_version", filter.event_version.map(|version| i32::from(version).into())),
         ("aggregate_type", filter.aggregate_type.clone().map(Bson::from)),
         ("aggregate_id", filter.aggregate_id.clone().map(Bson::from)),
+        (
+            "aggregate_id",
+            (!filter.aggregate_ids.is_empty()).then(|| doc! { "$in": &filter.aggregate_ids }.into()),
+        ),
         ("lease.relay", filter.claimed_by.clone().map(Bson::from)),
         ("error", filter.failed.then(|| doc! { "$exists": true }.into())),
         ("error.text", filter.error.as_deref().map(|text| literal("", text, ""))),

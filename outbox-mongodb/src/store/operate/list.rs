@@ -12,7 +12,7 @@ use outbox_core::{
     RowId,
     operate::{ListPage, ListRequest, RowDetails},
     spi::{
-        ErrorScope, FailedAttempt, LastFailure,
+        ErrorScope, FailedAttempt, LastFailure, ReceiverIds,
         delivery::Table,
         store_rules::{HistoryEntry, fits, is_replayed, listed},
     },
@@ -128,7 +128,7 @@ pub(super) async fn page(db: &Db, table: Table, request: ListRequest<'_>, now: T
             }
             let own =
                 failures.partition_point(|own| own.row < id)..failures.partition_point(|own| own.row <= id);
-            match stored.readable().map(|row| listed(&row, &copies, contents)) {
+            match stored.readable().map(|row| listed(&row, &copies, contents || request.headers)) {
                 Ok(row) if filter.errors.matches(&row.errors(&failures[own])) => page.rows.push(row),
                 Ok(_) => {}
                 Err(row) => page.unreadable.push(row),
@@ -177,6 +177,7 @@ pub(super) async fn show(db: &Db, table: Table, id: RowId, contents: bool) -> Re
         listed(&row, &copies, contents),
         attempts,
         copies.iter().map(|copy| copy.id).collect(),
-    );
+    )
+    .with_receivers(ReceiverIds::of(&row.envelope.headers));
     Ok(Some(details.with_effects(effects::of_message(db, row.envelope.message_id).await?)))
 }

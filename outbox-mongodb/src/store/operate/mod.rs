@@ -5,10 +5,12 @@ mod blocked;
 mod erase;
 mod filter;
 mod list;
+mod matches;
 mod signals;
+mod submissions;
 mod tools;
 
-use super::{MongoStore, control};
+use super::{MongoStore, control, effects};
 use crate::{
     db::{Name, Result, Time, Update},
     rows::date,
@@ -19,10 +21,10 @@ use mongodb::bson::doc;
 use outbox_core::{
     MessageId, OutboxOperator, OutboxStore, RowId, StoreError, StoreErrorKind,
     operate::{
-        BlockedKey, BlockedSchedule, Erase, EventSignals, ListPage, ListRequest, OperateError, Pause,
-        RowDetails, Signals,
+        BlockedKey, BlockedSchedule, Effect, Erase, EventSignals, ListPage, ListRequest, ListedRow,
+        OperateError, Pause, Repair, RowDetails, Signals,
     },
-    spi::{LastFailure, delivery::Table, list_both},
+    spi::{LastFailure, candidates_of_both, delivery::Table, list_among_both, list_both, shown_effects},
 };
 
 type Operated<T> = Result<T, OperateError>;
@@ -50,8 +52,13 @@ impl MongoStore {
 
 #[async_trait]
 impl OutboxOperator for MongoStore {
-    async fn replay(&self, id: RowId, by: &str, reason: Option<&str>) -> Operated<RowId> {
-        actions::replay(&self.db, id, by, reason).await
+    async fn repair_batch(
+        &self,
+        repair: Repair<'_>,
+        ids: &[RowId],
+        now: Option<Time>,
+    ) -> Result<Vec<Operated<RowId>>> {
+        actions::repair_batch(&self.db, repair, ids, now).await
     }
 
     async fn process_again(&self, id: RowId, by: &str, reason: Option<&str>) -> Operated<RowId> {
@@ -63,12 +70,9 @@ impl OutboxOperator for MongoStore {
         self.db.transaction(|tx| erase::erase(tx, request, messages, now)).await
     }
 
-    async fn skip_at(&self, id: RowId, by: &str, reason: Option<&str>, now: Option<Time>) -> Operated<()> {
-        actions::skip(&self.db, id, by, reason, now).await
-    }
-
-    async fn retry_now_at(&self, id: RowId, now: Option<Time>) -> Operated<()> {
-        actions::retry_now(&self.db, id, now).await
+    async fn received_events(&self) -> Result<Option<Box<dyn OutboxOperator>>> {
+        // A missing collection reads as an empty one.
+        Ok(Some(Box::new(self.received())))
     }
 
     async fn release_at(&self, id: RowId, now: Option<Time>) -> Operated<()> {
@@ -86,6 +90,25 @@ impl OutboxOperator for MongoStore {
     async fn list(&self, request: &ListRequest<'_>) -> Result<ListPage> {
         let now = self.db.clock(request.now).await?;
         list_both(request, |table, request| list::page(&self.db, table, request, now)).await
+    }
+
+    async fn candidates(&self, request: &ListRequest<'_>) -> Result<Vec<RowId>> {
+        let now = self.db.clock(request.now).await?;
+        candidates_of_both(request, |table, request| matches::candidates(&self.db, table, request, now)).await
+    }
+
+    async fn list_among(&self, request: &ListRequest<'_>, ids: &[RowId]) -> Result<ListPage> {
+        let now = self.db.clock(request.now).await?;
+        list_among_both(request, ids, |table, ids| {
+            matches::list_among(&self.db, table, request.filter, ids, now)
+        })
+        .await
+    }
+
+    async fn effects_of(&self, rows: &[ListedRow]) -> Operated<Vec<Vec<Effect>>> {
+        let all = effects::of_messages(&self.db, rows.iter().map(|row| row.message_id).collect()).await?;
+        let own = |row: &ListedRow| shown_effects(row, all.get(&row.message_id).cloned().unwrap_or_default());
+        Ok(rows.iter().map(own).collect())
     }
 
     async fn show(&self, id: RowId, contents: bool) -> Operated<RowDetails> {

@@ -4,8 +4,8 @@ use super::blocked;
 use crate::{
     db::{Db, Name, Result, Time},
     rows::{
-        Fields, Reader, Stored, by_ids, date, first_rows, live_queues, of_messages, queued_event, read,
-        unresolved,
+        Fields, Reader, Stored, by_ids, date, first_of_keys, first_rows, live_queues, of_messages, queue_of,
+        queued_event, read, unresolved,
     },
     setup::index,
     store::{history, leases::add_renewals},
@@ -35,6 +35,8 @@ const MAX_BLOCKED: usize = 1_000;
 const READY_SCAN_ROWS: usize = 100;
 /// The maximum number of queries in one search for the oldest ready row of a queue.
 const MAX_READY_SCANS: usize = 5;
+/// The most ordering keys whose first rows that search reads.
+const MAX_READY_KEYS: usize = 2_000;
 
 /// An accumulator for the row counts of each event type.
 struct Events<'a> {
@@ -149,20 +151,31 @@ async fn count_queue(
         event.claimed += seem_expired - expired;
     }
     if has_ready || !event.is_complete {
-        event.ready_since =
-            event.ready_since.into_iter().chain(ready_since(db, table, queue, now).await?).min();
+        event.ready_since = event
+            .ready_since
+            .into_iter()
+            .chain(ready_since(db, table, queue, limit, counted < limit.into(), now).await?)
+            .min();
     }
     Ok(())
 }
 
 /// Returns the time at which the oldest unclaimed row of a queue became due. Rows that wait behind a claimed
-/// row of their key are ignored.
-async fn ready_since(db: &Db, table: Table, queue: &str, now: Time) -> Result<Option<Time>> {
+/// row of their key are ignored. If the queue has more than `limit` rows and these are all such, it checks the first rows of some keys instead.
+async fn ready_since(
+    db: &Db,
+    table: Table,
+    queue: &str,
+    limit: u32,
+    is_complete: bool,
+    now: Time,
+) -> Result<Option<Time>> {
     let mut busy: Vec<String> = Vec::new();
     for _ in 0..MAX_READY_SCANS {
-        let filter = doc! { "queue": queue, "turn_at": { "$lte": date(now) }, "lease": { "$exists": false }, "live_key": { "$nin": &busy } };
+        let filter = doc! { "queue": queue, "turn_at": { "$lte": date(now) }, "lease": { "$exists": false } };
         let query =
             db.query(Name::Rows(table), filter).index(index::QUEUE).sort(doc! { "turn_at": 1, "_id": 1 });
+        let query = query.limit(limit).then(doc! { "$match": { "live_key": { "$nin": &busy } } });
         let free = read(query.limit(READY_SCAN_ROWS), Fields::State).await?;
         let keys: BTreeSet<_> = free.iter().filter_map(Stored::key).map(str::to_owned).collect();
         let mut firsts: Vec<_> =
@@ -175,12 +188,17 @@ async fn ready_since(db: &Db, table: Table, queue: &str, now: Time) -> Result<Op
         if let Some(stored) = free.iter().find(|stored| !is_behind(stored)) {
             return Ok(Some(stored.row.turn_at));
         }
+        busy.extend(firsts.iter().filter_map(Stored::key).map(str::to_owned));
         if free.len() < READY_SCAN_ROWS {
             break;
         }
-        busy.extend(firsts.iter().filter_map(Stored::key).map(str::to_owned));
     }
-    Ok(None)
+    if busy.is_empty() || is_complete {
+        return Ok(None);
+    }
+    let firsts = first_of_keys(db, table, "", MAX_READY_KEYS).await?;
+    let free = firsts.iter().map(|first| &first.row).filter(|row| row.lease.is_none() && row.turn_at <= now);
+    Ok(free.filter(|row| queue_of(&row.envelope.event_name(), true) == queue).map(|row| row.turn_at).min())
 }
 
 async fn count_dead_letters(db: &Db, table: Table, events: &mut Events<'_>) -> Result<()> {

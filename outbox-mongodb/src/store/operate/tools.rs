@@ -1,9 +1,10 @@
 //! Lets the console and the command line work with the store, and has the doctor's checks of MongoDB.
 
+use super::submissions;
 use crate::{
     db::{Db, Name, Result, Time, number},
-    rows::{Reader, Stored},
-    setup::{RESTORE_MAJORITY, counters_behind, missing_majority},
+    rows::{Reader, Stored, date},
+    setup::{RESTORE_MAJORITY, counters_behind, has_aggregate_index, index, missing_majority},
     store::{MongoStore, control, purge, retry},
 };
 use async_trait::async_trait;
@@ -13,13 +14,15 @@ use mongodb::{
     options::ReadConcern,
 };
 use outbox_core::{
-    Archive, OutboxStore, OutboxTools, RowId, StoreErrorKind,
+    Archive, EventName, MessageId, OutboxStore, OutboxTools, RowId, Status, StoreErrorKind,
     doctor::{Diagnosis, DoctorOptions, Finding},
-    operate::{BackfillRun, EventSignals, OperateError, Purge, PurgeTarget, Signals},
+    operate::{
+        BackfillBacklog, BackfillRun, EventSignals, HandlerState, OperateError, Purge, PurgeTarget, Signals,
+    },
     spi::{
         command_line,
         delivery::Table,
-        doctor::{self, CheckFailed, CheckResult, Context},
+        doctor::{self, CheckFailed, CheckResult, Context, UnhandledEvents},
         forget_handlers,
         store_rules::before,
     },
@@ -32,17 +35,39 @@ const LONG_TRANSACTION: Duration = Duration::from_secs(10);
 
 #[async_trait]
 impl OutboxTools for MongoStore {
-    async fn clock(&self) -> Result<Time> {
-        self.db.clock(None).await
-    }
-
     async fn purgeable(&self, purge: &Purge) -> Result<u64> {
         purge::purgeable(&self.db, purge).await
     }
 
-    async fn forget_program(&self, program: &str) -> Result<bool> {
+    async fn forget_program(&self, program: &str) -> Result<bool, OperateError> {
         let is_known = forget_handlers(self, program).await?;
-        control::remove(&self.db, control::PROGRAM, program).await.map(|_| is_known)
+        control::remove(&self.db, control::PROGRAM, program).await?;
+        Ok(is_known)
+    }
+
+    async fn unhandled_events(&self) -> Result<Vec<UnhandledEvents>> {
+        let filter =
+            doc! { "resolved_at": { "$gte": date(Time::UNIX_EPOCH) }, "status": Status::Dispatched.as_str() };
+        let group = doc! {
+            "_id": { "event_type": "$event_type", "event_version": "$event_version", "progress": "$progress" },
+            "rows": { "$sum": 1 }, "since": { "$min": "$resolved_at" },
+        };
+        let query = self
+            .db
+            .query(Name::Rows(Table::Outbox), filter)
+            .index(index::RESOLVED)
+            .then(doc! { "$group": group });
+        let groups =
+            query.then(doc! { "$replaceWith": { "$mergeObjects": ["$$ROOT", "$_id"] } }).all().await?;
+        let events = |group: Reader<'_>| {
+            Some(UnhandledEvents {
+                event: EventName::stored(group.text("event_type")?, group.number("event_version")?),
+                progress: group.each("progress", |entry| Some((entry.text("handler")?, HandlerState::Done))),
+                rows: group.number("rows")?,
+                since: group.time("since")?,
+            })
+        };
+        Ok(groups.iter().map(Reader::new).filter_map(events).collect())
     }
 
     fn archived_to(self, archive: Archive) -> Self {
@@ -89,6 +114,7 @@ impl OutboxTools for MongoStore {
         diagnosis.add("replication", if self.db.is_sharded().await? { Err(hidden) } else { Ok(Vec::new()) });
         diagnosis.add("id counters", counters(self).await);
         check_transactions(&cx, &mut diagnosis).await;
+        diagnosis.suggest("optional indexes", offer_aggregate_index(&cx).await);
         diagnosis.add("purges", purges(&cx).await);
         doctor::check_delivery(&cx, &mut diagnosis).await;
         doctor::check_catch_ups(&cx, &mut diagnosis).await;
@@ -122,12 +148,29 @@ impl OutboxTools for MongoStore {
     async fn cancel_backfill(&self, name: &str, _: &str) -> Result<BackfillRun, OperateError> {
         Err(OperateError::BackfillNotRunning { name: name.to_owned() })
     }
+
+    async fn backfill_backlog(&self, _: MessageId) -> Result<BackfillBacklog> {
+        Ok(BackfillBacklog::default())
+    }
+
+    async fn begin_submission(&self, id: MessageId, retention: Duration) -> Result<bool> {
+        submissions::begin(&self.db, id, retention).await
+    }
+
+    async fn end_submission(&self, id: MessageId, result: Option<&str>) -> Result<()> {
+        submissions::end(&self.db, id, result).await
+    }
+
+    async fn submission_result(&self, id: MessageId) -> Result<Option<String>> {
+        submissions::result(&self.db, id).await
+    }
 }
 
 async fn purges(cx: &Context<'_, MongoStore>) -> CheckResult {
     let until = before(cx.at, cx.options.retention.saturating_add(Duration::from_hours(24)));
-    let old = purge::old(&cx.store.db, Name::Rows(Table::Outbox), PurgeTarget::Dispatched, until)
-        .limit(EventSignals::MAX_COUNTED);
+    let old =
+        purge::old(&cx.store.db, Name::Rows(Table::Outbox), PurgeTarget::Dispatched, Time::UNIX_EPOCH..until)
+            .limit(EventSignals::MAX_COUNTED);
     let counted = old
         .then(doc! { "$group": { "_id": null, "rows": { "$sum": 1 }, "since": { "$min": "$finished_at" } } })
         .all()
@@ -142,6 +185,24 @@ async fn purges(cx: &Context<'_, MongoStore>) -> CheckResult {
         ))
     };
     Ok(counted.iter().map(Reader::new).filter_map(finding).collect())
+}
+
+/// Offers the index of aggregates for a large outbox whose newest events have some.
+async fn offer_aggregate_index(cx: &Context<'_, MongoStore>) -> CheckResult {
+    let (db, events) = (&cx.store.db, Name::Rows(Table::Outbox));
+    let collection = db.database().collection::<Document>(&db.name(events));
+    let rows = db.send(|_| async move { collection.estimated_document_count().await }).await?;
+    let newest = db.query(events, doc! {}).sort(doc! { "_id": -1 }).limit(1_000);
+    let with_aggregate = newest.then(doc! { "$match": { "aggregate_id": { "$type": "string" } } });
+    if rows < cx.options.large_table || has_aggregate_index(db).await? || !with_aggregate.exists().await? {
+        return Ok(Vec::new());
+    }
+    let create = format!(
+        "run `db.getCollection({:?}).createIndex({{ aggregate_id: 1, _id: 1 }}, {{ name: {:?} }})`",
+        db.name(events),
+        index::AGGREGATE
+    );
+    Ok(vec![doctor::no_aggregate_index(rows, create)])
 }
 
 async fn counters(store: &MongoStore) -> CheckResult {

@@ -2,7 +2,10 @@
 
 use super::change::{Change, OnSaveEntity, events_of};
 use crate::{
-    save::{Aggregate, SaveError},
+    save::{
+        Aggregate, SaveError,
+        entity::{SavedTable, used_entities},
+    },
     sql::{
         cascades,
         entity_table::{EntityTable, without_transactions},
@@ -76,15 +79,6 @@ impl RegisteredAggregate {
     }
 }
 
-/// A table whose rows are saved with events.
-#[derive(Debug)]
-struct SavedTable {
-    table: EntityTable,
-    /// The `name` of its entity or aggregate.
-    name: &'static str,
-    outbox: TableNames,
-}
-
 fn saved_tables() -> impl Iterator<Item = SavedTable> {
     let of_entity = |entity: &Registered| SavedTable {
         table: (entity.table)(),
@@ -92,18 +86,27 @@ fn saved_tables() -> impl Iterator<Item = SavedTable> {
         outbox: entity.tables,
     };
     let aggregates = inventory::iter::<RegisteredAggregate>().map(|aggregate| (aggregate.0)());
-    inventory::iter::<Registered>().map(of_entity).chain(aggregates)
+    inventory::iter::<Registered>().map(of_entity).chain(aggregates).chain(used_entities())
 }
 
 /// Returns a risk for each name that the entities or aggregates of different tables have in this outbox.
-pub(crate) fn duplicate_names(outbox: TableNames) -> Vec<SetupRisk> {
+pub(crate) async fn duplicate_names(
+    db: &impl ConnectionTrait,
+    outbox: TableNames,
+) -> Result<Vec<SetupRisk>, DbErr> {
+    let saved: Vec<_> = saved_tables().filter(|saved| saved.outbox == outbox).collect();
     let mut by_name = BTreeMap::<_, BTreeSet<_>>::new();
-    for saved in saved_tables().filter(|saved| saved.outbox == outbox) {
-        by_name.entry(saved.name).or_default().insert(saved.table.to_string());
+    for SavedTable { table, name, .. } in &saved {
+        // Two entities of one table can differ in whether they name its schema.
+        let is_ambiguous = saved
+            .iter()
+            .any(|other| other.name == *name && other.table.name == table.name && other.table != *table);
+        let table = if is_ambiguous { &table.with_schema(db).await? } else { table };
+        by_name.entry(*name).or_default().insert(table.to_string());
     }
     let risk = |(name, tables): (&str, BTreeSet<String>)| {
         let text = format!(
-            "the tables {} have the same `name` {name:?} in `#[on_save]` or `#[aggregate]`, so their rows with equal keys block \
+            "the tables {} have the same `name` {name:?} for their events, so their rows with equal keys block \
              each other, and `erase` deletes the events of both. Give each table its own name, but let its events finish before \
              that deploy, because the name is part of their ordering key. Old events keep the old name, so use both names for \
              `erase`",
@@ -111,7 +114,7 @@ pub(crate) fn duplicate_names(outbox: TableNames) -> Vec<SetupRisk> {
         );
         SetupRisk::new("duplicate-name", name, text)
     };
-    by_name.into_iter().filter(|(_, tables)| tables.len() > 1).map(risk).collect()
+    Ok(by_name.into_iter().filter(|(_, tables)| tables.len() > 1).map(risk).collect())
 }
 
 /// Finds the tables whose rows can change without their events: through a foreign key, or outside the save's transaction.

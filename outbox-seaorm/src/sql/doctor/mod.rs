@@ -13,6 +13,10 @@ pub(crate) struct Doctor {
     pub(crate) outboxes: &'static str,
     /// Selects the indexes of a table: name, columns, and whether it is valid.
     pub(crate) indexes: &'static str,
+    /// Selects an estimate of the number of rows in the outbox.
+    pub(crate) outbox_rows: &'static str,
+    /// Creates the optional index of aggregates.
+    pub(crate) create_aggregate_index: &'static str,
     /// The statements that are specific to this backend.
     pub(crate) backend: BackendSql,
 }

@@ -10,6 +10,9 @@ pub(crate) const DOCTOR: Doctor = Doctor {
           FROM information_schema.STATISTICS AS s
          WHERE s.TABLE_SCHEMA = COALESCE(:schema, DATABASE()) AND s.TABLE_NAME = :bare
          GROUP BY s.INDEX_NAME",
+    outbox_rows: "SELECT CAST(COALESCE(t.TABLE_ROWS, 0) AS SIGNED) AS n FROM information_schema.TABLES AS t
+         WHERE t.TABLE_SCHEMA = COALESCE(:schema, DATABASE()) AND t.TABLE_NAME = :bare",
+    create_aggregate_index: "CREATE INDEX {name:outbox_aggregate_id} ON {outbox} (aggregate_id, id)",
     backend: BackendSql::MySql(MySql {
         sessions: Sessions {
             strict_levels: &["SERIALIZABLE"],

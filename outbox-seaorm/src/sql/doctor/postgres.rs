@@ -14,6 +14,8 @@ pub(crate) const DOCTOR: Doctor = Doctor {
           FROM pg_index AS i
           JOIN pg_class AS c ON c.oid = i.indexrelid
          WHERE i.indrelid = to_regclass(:table)",
+    outbox_rows: "SELECT CAST(reltuples AS bigint) AS n FROM pg_class WHERE oid = to_regclass(:table)",
+    create_aggregate_index: "CREATE INDEX CONCURRENTLY {name:outbox_aggregate_id} ON {outbox} (aggregate_id, id)",
     backend: BackendSql::Postgres(Postgres {
         sessions: Sessions {
             strict_levels: &["REPEATABLE READ", "SERIALIZABLE"],

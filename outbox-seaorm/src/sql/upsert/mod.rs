@@ -8,7 +8,7 @@ mod reach;
 
 pub(crate) use catalogue::{Catalogue, TableColumn, UniqueIndex};
 pub(crate) use formula::Formula;
-pub(crate) use reach::Reach;
+pub(crate) use reach::{Reach, view_or_function};
 
 use sea_orm::{
     DbBackend, DbErr, EntityTrait, IdenStatic, Iterable, PrimaryKeyToColumn, QueryFilter, QueryTrait, Select,

@@ -12,7 +12,7 @@ use crate::{
 };
 use chrono::{DateTime, Utc};
 use outbox_core::{
-    OutboxStore, RowId, StoreError,
+    EventName, OutboxStore, RowId, StoreError,
     operate::{BlockCause, BlockedKey},
     spi::Control,
 };
@@ -35,6 +35,16 @@ const DEAD: &str = "SELECT d.ordering_key AS k, d.id, d.event_type, d.event_vers
      ORDER BY d.ordering_key, d.id
      LIMIT :limit";
 
+/// What a walk through the ordering keys has found.
+#[derive(Default)]
+pub(in crate::store) struct KeyScan {
+    pub(in crate::store) keys: Vec<BlockedKey>,
+    /// Whether no other key is blocked.
+    pub(in crate::store) is_complete: bool,
+    /// The event and the due time of each first row of a key that waits only for a relay.
+    pub(in crate::store) ready: Vec<(EventName, DateTime<Utc>)>,
+}
+
 pub(in crate::store) async fn blocked_keys(
     store: &SeaOrmStore,
     limit: u32,
@@ -42,59 +52,63 @@ pub(in crate::store) async fn blocked_keys(
 ) -> Result<Vec<BlockedKey>, StoreError> {
     let control = store.control(now).await?;
     let found = async { scan_both_tables(store, &control, limit as usize, clock(store, now).await?).await };
-    found.await.map(|(keys, _)| keys).map_err(|error| store_error("list blocked keys", error))
+    found.await.map(|scan| scan.keys).map_err(|error| store_error("list blocked keys", error))
 }
 
-/// Returns the blocked ordering keys of the outbox and the deliveries, and whether the list is complete. Keys that a
-/// dead letter blocks come first.
+/// Finds the blocked ordering keys of the outbox and the deliveries. Keys that a dead letter blocks come first.
 pub(in crate::store) async fn scan_both_tables(
     store: &SeaOrmStore,
     control: &Control,
     limit: usize,
     at: DateTime<Utc>,
-) -> Result<(Vec<BlockedKey>, bool), DbErr> {
-    let mut all = Vec::new();
-    let mut is_complete = true;
+) -> Result<KeyScan, DbErr> {
+    let mut all = KeyScan { is_complete: true, ..KeyScan::default() };
     for table in tables(control) {
         let store = store.of(table);
-        let (mut keys, has_all) = scan(&store, control, limit, at).await?;
+        let KeyScan { mut keys, is_complete, ready } = scan(&store, control, limit, at).await?;
         count_followers(&store, &mut keys).await?;
-        all.extend(keys.into_iter().map(|key| table.blocked(key)));
-        is_complete &= has_all;
+        all.keys.extend(keys.into_iter().map(|key| table.blocked(key)));
+        all.is_complete &= is_complete;
+        all.ready.extend(ready);
     }
-    all.sort_by_key(|key| !matches!(key.cause, BlockCause::Dead | BlockCause::Replaying));
-    is_complete &= all.len() <= limit;
-    all.truncate(limit);
-    Ok((all, is_complete))
+    all.keys.sort_by_key(|key| !matches!(key.cause, BlockCause::Dead | BlockCause::Replaying));
+    all.is_complete &= all.keys.len() <= limit;
+    all.keys.truncate(limit);
+    Ok(all)
 }
 
-/// Returns up to `limit` blocked ordering keys of one table, and whether the list is complete. Doesn't count the rows
-/// that wait behind the blocking rows.
+/// Finds up to `limit` blocked ordering keys of one table. Doesn't count the rows that wait behind the blocking rows.
 async fn scan(
     store: &SeaOrmStore,
     control: &Control,
     limit: usize,
     at: DateTime<Utc>,
-) -> Result<(Vec<BlockedKey>, bool), DbErr> {
+) -> Result<KeyScan, DbErr> {
     let proceed: Vec<_> = control.proceed().into_iter().collect();
-    let mut blocked = dead(store, limit, &proceed).await?;
+    let mut found = KeyScan { keys: dead(store, limit, &proceed).await?, ..KeyScan::default() };
+    // A key can have several dead letters, so a full page can have fewer keys than the limit.
+    let has_all_dead = found.keys.len() < limit;
+    found.keys.dedup_by(|next, first| next.key == first.key);
     let mut after = None;
     for _ in 0..MAX_PAGES {
-        if blocked.len() >= limit {
+        if found.keys.len() >= limit {
             break;
         }
         let keys = walk_keys(store, after.as_deref()).await?;
         after = keys.last().cloned();
         if keys.is_empty() {
-            return Ok((blocked, true));
+            return Ok(KeyScan { is_complete: has_all_dead, ..found });
         }
         let params = turns::keys_params(&store.at(Some(at)), keys.iter(), &proceed);
         for row in store.search(store.dialect.heads, &params).await? {
-            blocked.extend(waiting(&row, control)?);
+            found.keys.extend(waiting(&row, control)?);
+            if row.try_get("", "is_ready")? {
+                found.ready.push((event_name(&row)?, row.try_get("", "turn_at")?));
+            }
         }
     }
-    blocked.truncate(limit);
-    Ok((blocked, false))
+    found.keys.truncate(limit);
+    Ok(found)
 }
 
 async fn dead(store: &SeaOrmStore, limit: usize, proceed: &[&str]) -> Result<Vec<BlockedKey>, DbErr> {
@@ -106,9 +120,7 @@ async fn dead(store: &SeaOrmStore, limit: usize, proceed: &[&str]) -> Result<Vec
         let key = blocked(row, cause, row.try_get("", "since")?)?;
         Ok(BlockedKey { newest: RowId(row.try_get("", "newest")?), ..key })
     };
-    let mut keys = rows.iter().map(key).collect::<Result<Vec<_>, DbErr>>()?;
-    keys.dedup_by(|next, first| next.key == first.key);
-    Ok(keys)
+    rows.iter().map(key).collect()
 }
 
 /// Returns the next page of ordering keys that have unfinished rows. A page can be short, but is empty only at the end.

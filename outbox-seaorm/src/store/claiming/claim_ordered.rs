@@ -11,7 +11,8 @@
 //!    of each key, unless a dead letter blocks it.
 //! 4. Lock these rows and read them again. If another transaction has locked one, leave its whole key alone.
 //! 5. Claim the unbroken run at the beginning of each key.
-//! 6. In new statements again, pass the turn of each key to its first waiting row, and take it from those behind.
+//! 6. In new statements again, pass the turn of each key to its first waiting row, and take it from those behind. Usually
+//!    step 4 has shown that the row after the run has its turn already.
 //!
 //! On PostgreSQL, step 1 is one statement, and so are steps 3 and 4. Usually, a function does all steps: `claim_function`.
 //!
@@ -22,7 +23,8 @@
 use super::{
     blocked::walk_keys,
     claim_function::{self, FunctionOutcome, failed, recent_lease_cutoff},
-    claim_unordered::{bytes, claim_locked, due_events, event_params},
+    claim_unordered::{claim_locked, due_events, event_params},
+    first_rows::{FirstRows, first_rows},
     recover::record_crashes,
     turns::{first_rows_of, ids_by_key_index, keys_params, pass_turns},
 };
@@ -34,23 +36,20 @@ use crate::{
     },
     store::{
         SeaOrmStore,
-        convert::{add_claimed, claimed_row, event_name},
+        convert::{add_claimed, claimed_row},
         id_order,
     },
 };
 use outbox_core::{
     RowId, StoreError,
     spi::{
-        Behind, ClaimRequest, Claimed, LockedRow, MAX_LOOKS, MAX_RUN, MAX_WINDOW, Queue, QueuedRow, Recovery,
-        Selection,
-        delivery::{Table, event_type_of},
-        key_order::rows_per_key,
-        lane, log,
+        Behind, ClaimRequest, Claimed, MAX_LOOKS, MAX_RUN, MAX_WINDOW, Queue, QueuedRow, Recovery, Selection,
+        delivery::Table, key_order::rows_per_key, lane, log,
     },
 };
 use sea_orm::{ConnectionTrait, DbErr, QueryResult};
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeSet, HashMap},
     sync::atomic::Ordering,
     time::Duration,
 };
@@ -101,15 +100,6 @@ const FREE_HEADS: &str = "SELECT {bigint r.n} AS n, (
       FROM {key_list}";
 
 const LOCK_FREE_LANES: &str = "SELECT lane FROM {lanes}{by_id} WHERE lane {ids} ORDER BY lane{skip_locked}";
-
-/// The select list from which a [`LockedRow`] is read.
-const STATE: &str = "id, ordering_key, event_type, event_version, payload_bytes, crashes,
-        finished_at IS NOT NULL AS finished, status = 'dead' AND resolved_at IS NULL AS dead, replay > 0 AS is_replay,
-        status = 'pending' AND available_at <= :now AS due, COALESCE(lease_expires_at > :now, FALSE) AS claimed,
-        COALESCE(lease_expires_at <= :now, FALSE) AS expired";
-
-/// Locks the listed rows and selects their current state. Skips rows that another transaction has locked.
-const LOCK_ROWS: &str = "SELECT :columns FROM {with_ids outbox} ORDER BY id{skip_locked}";
 
 pub(in crate::store) async fn claim(
     store: &SeaOrmStore,
@@ -292,13 +282,12 @@ async fn claim_keys(
     let mut claimed = Claimed::default();
 
     // Step 2: lock the lanes.
-    let timeouts = TransactionTimeouts {
-        has_lock_timeout: store.dialect.claim_function.is_some(),
-        ..TransactionTimeouts::DEFAULT
-    };
+    let has_lock_timeout = store.dialect.claim_function.is_some();
+    let timeouts =
+        if has_lock_timeout { TransactionTimeouts::WITH_LOCK_TIMEOUT } else { TransactionTimeouts::DEFAULT };
     let tx = store.db.begin(timeouts, store.dialect.index_plans).await.map_err(failed)?;
     let lanes = match lock_lanes(&tx, store, queue).await {
-        Err(error) if timeouts.has_lock_timeout && is_lock_conflict(&error) => {
+        Err(error) if has_lock_timeout && is_lock_conflict(&error) => {
             log!(
                 warn,
                 "ordered events wait, because another session has locked the table `outbox_lanes`; if its relay hangs, end it \
@@ -314,7 +303,8 @@ async fn claim_keys(
     let is_locked = |key: &&String| lanes.contains(&i64::from(lane(key)));
     let mut keys: Vec<&String> = queue.keys.iter().filter(is_locked).take(request.limit as usize).collect();
     let each = rows_per_key(request.limit, keys.len()).min(MAX_RUN);
-    let (rows, held) = first_rows(&tx, store, request, &keys, &queue.replays, each).await.map_err(failed)?;
+    let FirstRows { rows, held, mut with_turn } =
+        first_rows(&tx, store, request, &keys, &queue.replays, each).await.map_err(failed)?;
     keys.retain(|key| !held.contains(*key));
     let locked = rows.iter().map(|row| row.id.0).collect();
 
@@ -337,9 +327,12 @@ async fn claim_keys(
     }
 
     // Step 6: pass the turns.
+    let taken: BTreeSet<_> = selection.claimed.iter().collect();
+    with_turn.retain(|key, ids| selection.served.contains(key) && ids.iter().any(|id| !taken.contains(id)));
+    let is_settled =
+        |key: &String| held.contains(key) || with_turn.contains_key(key) || selection.has_emptied(key, queue);
     let waiting = keys.into_iter().chain(queue.behind.iter().filter(is_locked));
-    let waiting: Vec<&String> =
-        waiting.filter(|key| !held.contains(*key) && !selection.has_emptied(key, queue)).collect();
+    let waiting: Vec<&String> = waiting.filter(|key| !is_settled(key)).collect();
     let has_moved = pass_turns(&tx, store, &waiting, &selection, queue, locked).await.map_err(failed)?;
     tx.commit().await.map_err(failed)?;
     Ok((claimed, has_moved))
@@ -367,73 +360,4 @@ async fn lock_lanes(
     let shared = if locked.len() < wanted { SHARED_CLAIMS } else { shared.saturating_sub(1) };
     store.claims().shared_claims.store(shared, Ordering::Relaxed);
     locked.iter().map(|row| row.try_get::<i16>("", "lane").map(i64::from)).collect()
-}
-
-/// Locks and returns the first `each + 1` unfinished rows of each key, and the rows in `replays`. Also returns the keys
-/// to skip, because another transaction has locked or just deleted one of their rows.
-async fn first_rows(
-    tx: &GuardedTransaction,
-    store: &SeaOrmStore,
-    request: &ClaimRequest<'_>,
-    keys: &[&String],
-    replays: &[RowId],
-    each: usize,
-) -> Result<(Vec<LockedRow>, BTreeSet<String>), DbErr> {
-    if keys.is_empty() && replays.is_empty() {
-        return Ok(<_>::default());
-    }
-    let read = |rows: &[QueryResult]| -> Result<Vec<_>, _> {
-        rows.iter().map(|row| locked_row(row, request.proceed)).collect()
-    };
-    let replays = replays.iter().map(|id| id.0);
-    let params = keys_params(store, keys.iter().copied(), request.proceed)
-        .with("each", i64::try_from(each + 1).unwrap_or(i64::MAX))
-        .with("columns", Param::Each(STATE, vec![store.now()]));
-
-    // On PostgreSQL, one statement is enough if it could lock all the rows.
-    if let Some(sql) = store.dialect.lock_runs {
-        let params = params.clone().with("others", store.dialect.ids(replays.clone()));
-        let rows = tx.query_all_raw(store.statement(sql, &params)).await?;
-        let wanted = rows.first().map(|row| row.try_get::<i32>("", "wanted")).transpose()?;
-        if wanted.is_some_and(|wanted| usize::try_from(wanted) == Ok(rows.len())) {
-            return Ok((read(&rows)?, BTreeSet::new()));
-        }
-    }
-
-    // Otherwise, find the rows first.
-    let mut wanted = BTreeMap::new();
-    if !keys.is_empty() {
-        for row in tx.query_all_raw(store.statement(store.dialect.runs, &params)).await? {
-            wanted.insert(row.try_get::<i64>("", "id")?, row.try_get::<String>("", "k")?);
-        }
-    }
-    let ids: BTreeSet<_> = replays.chain(wanted.keys().copied()).collect();
-    if ids.is_empty() {
-        return Ok(<_>::default());
-    }
-
-    // Lock them. The rows that remain in `wanted` couldn't be locked.
-    let params = params.with("ids", store.dialect.ids(ids.into_iter()));
-    let rows = read(&tx.query_all_raw(store.statement(LOCK_ROWS, &params)).await?)?;
-    for row in &rows {
-        wanted.remove(&row.id.0);
-    }
-    Ok((rows, wanted.into_values().collect()))
-}
-
-fn locked_row(row: &QueryResult, proceed: &[&str]) -> Result<LockedRow, DbErr> {
-    let event = event_name(row)?;
-    let blocks = row.try_get::<bool>("", "dead")? && !proceed.contains(&event_type_of(&event.name));
-    Ok(LockedRow {
-        id: RowId(row.try_get("", "id")?),
-        key: row.try_get("", "ordering_key")?,
-        event,
-        bytes: bytes(row)?,
-        crashes: u32::try_from(row.try_get::<i16>("", "crashes")?).unwrap_or(0),
-        is_replay: row.try_get("", "is_replay")?,
-        is_finished: row.try_get::<bool>("", "finished")? && !blocks,
-        is_due: row.try_get("", "due")?,
-        is_claimed: row.try_get("", "claimed")?,
-        is_expired: row.try_get("", "expired")?,
-    })
 }

@@ -20,12 +20,12 @@ use std::sync::atomic::Ordering;
 const FREE: &str = "ordered = 0 AND lease_token IS NULL AND crashes = 0";
 
 /// Selects the event types that have due rows, each with its earliest due time. MySQL sorts by the index only if the
-/// ORDER BY also names the columns before `turn_at`.
-pub(super) const DUE_EVENTS: &str = "SELECT n, head FROM (SELECT {bigint r.n} AS n, (
+/// ORDER BY also names the columns before `turn_at`. `:guard` and `:guard_end` can make the lookup conditional.
+pub(super) const DUE_EVENTS: &str = "SELECT n, head FROM (SELECT {bigint r.n} AS n, :guard(
         SELECT turn_at FROM {outbox} {live_index}
          WHERE finished_at IS NULL AND {is_of_route} AND event_version = r.event_version
            AND turn_at >= :since{and_head_is_due} AND :state
-         ORDER BY event_type, event_version, turn_at, id LIMIT 1) AS head
+         ORDER BY event_type, event_version, turn_at, id LIMIT 1):guard_end AS head
       FROM {route_list}) AS heads WHERE head <= :now";
 
 const PICK: &str = "SELECT id, payload_bytes, turn_at FROM {outbox} {live_index}
@@ -106,7 +106,11 @@ pub(super) async fn due_events(
     state: &'static str,
 ) -> Result<Vec<usize>, DbErr> {
     let state = Param::Each(state, vec![store.now()]);
-    let params = store.claim_params(request).with("state", state);
+    let params = store
+        .claim_params(request)
+        .with("state", state)
+        .with("guard", Param::Sql(""))
+        .with("guard_end", Param::Sql(""));
     routes_by_head(&store.search(DUE_EVENTS, &params).await?, request)
 }
 

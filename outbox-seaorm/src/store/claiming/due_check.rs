@@ -1,7 +1,7 @@
 //! Checks in one request whether either table has a row that a claim or a recovery could find.
 //!
 //! Both look only at unfinished rows whose turn has come and that have no live lease. So the check reads the first such row of
-//! each event type and kind, as they do.
+//! each event type and kind, as they do. Of many event types, it first leaves out those that have no unfinished rows.
 
 use super::claim_unordered::DUE_EVENTS;
 use crate::{
@@ -9,7 +9,10 @@ use crate::{
     store::SeaOrmStore,
 };
 use chrono::DateTime;
-use outbox_core::{EventName, spi::delivery::Table};
+use outbox_core::{
+    EventName,
+    spi::{MANY_ROUTES, delivery::Table},
+};
 use sea_orm::{ConnectionTrait, DbErr, Statement};
 
 const STATES: [&str; 2] = [
@@ -42,9 +45,16 @@ pub(in crate::store) async fn may_have_due_rows(
 fn queries(store: &SeaOrmStore, routes: &[EventName]) -> Vec<Statement> {
     let is_own = |route: &&EventName| Table::of_events(std::slice::from_ref(route)) == store.names.table;
     let routes: Vec<_> = routes.iter().filter(is_own).cloned().collect();
+    // With a WHERE clause, MariaDB would make the lookup first.
+    let (guard, guard_end) = if routes.len() > MANY_ROUTES {
+        ("CASE WHEN {may_wait r.event_type} THEN ", " END")
+    } else {
+        ("", "")
+    };
     let query = |state| {
         let params = store.now().with("routes", crate::store::route_list(&routes));
         let params = params.with("since", store.dialect.time(DateTime::UNIX_EPOCH));
+        let params = params.with("guard", Param::Sql(guard)).with("guard_end", Param::Sql(guard_end));
         store.statement(DUE_EVENTS, &params.with("state", Param::Each(state, vec![store.now()])))
     };
     if routes.is_empty() { Vec::new() } else { STATES.map(query).into() }

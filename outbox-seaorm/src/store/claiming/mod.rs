@@ -5,6 +5,8 @@ pub(super) mod claim_function;
 pub(super) mod claim_ordered;
 pub(super) mod claim_unordered;
 pub(super) mod due_check;
+mod first_rows;
+pub(super) mod handled_ahead;
 pub(super) mod recover;
 pub(super) mod renew;
 pub(super) mod retry;

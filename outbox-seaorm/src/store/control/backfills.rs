@@ -11,11 +11,10 @@ use crate::{
 use chrono::{DateTime, Utc};
 use outbox_core::{
     operate::{BackfillRun, BackfillState, OperateError},
-    spi::Control,
+    spi::{BackfillDefinition, Control},
 };
 use sea_orm::{ConnectionTrait, DbErr};
-use serde_json::json;
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 use tokio::sync::watch;
 
 const READ: &str = "SELECT {text value} AS value, updated_at, :now AS at FROM {control}
@@ -29,20 +28,20 @@ const WRITE: &str =
 #[derive(Debug)]
 pub(crate) struct BackfillFeed {
     /// The backfills of this process, which its relay announces.
-    pub(super) names: BTreeSet<String>,
+    pub(super) definitions: BTreeMap<String, BackfillDefinition>,
     /// The last read in which one of them was running.
     pub(crate) control: watch::Sender<Arc<Control>>,
 }
 
 impl BackfillFeed {
-    /// Returns `None` if there are no names.
-    pub(crate) fn of<'a>(names: impl Iterator<Item = &'a str>) -> Option<Arc<Self>> {
-        let names: BTreeSet<_> = names.map(str::to_owned).collect();
-        (!names.is_empty()).then(|| Arc::new(Self { names, control: watch::Sender::default() }))
+    /// Returns `None` if there are no backfills.
+    pub(crate) fn of(backfills: impl Iterator<Item = (String, BackfillDefinition)>) -> Option<Arc<Self>> {
+        let definitions: BTreeMap<_, _> = backfills.collect();
+        (!definitions.is_empty()).then(|| Arc::new(Self { definitions, control: watch::Sender::default() }))
     }
 
     pub(super) fn offer(&self, control: &Control) {
-        if control.backfills.iter().any(|run| run.is_running() && self.names.contains(&run.name)) {
+        if control.backfills.iter().any(|run| run.is_running() && self.definitions.contains_key(&run.name)) {
             self.control.send_replace(Arc::new(control.clone()));
         }
     }
@@ -74,10 +73,11 @@ async fn select(
     name: &str,
     lock: &str,
 ) -> Result<Option<StoredRun>, DbErr> {
-    let query = store.statement(&format!("{READ}{lock}"), &store.now().with("name", name));
+    let query = store.statement(&format!("{READ}{lock}"), &store.dialect.at(None).with("name", name));
     let Some(row) = db.query_one_raw(query).await? else { return Ok(None) };
     let value: Option<String> = row.try_get("", "value")?;
-    let (updated_at, read_at) = (row.try_get("", "updated_at")?, row.try_get("", "at")?);
+    let (updated_at, read_at) =
+        (row.try_get("", "updated_at")?, store.pinned().unwrap_or(row.try_get("", "at")?));
     Ok(value.and_then(|value| parse(name, &value, updated_at)).map(|run| StoredRun { run, read_at }))
 }
 
@@ -95,7 +95,7 @@ pub(crate) async fn write(
     tx: &GuardedTransaction,
     run: &BackfillRun,
 ) -> Result<(), DbErr> {
-    let params = store.now().with("name", &*run.name).with("run", json!(run).to_string());
+    let params = store.now().with("name", &*run.name).with("run", run.to_stored());
     store.execute(tx, WRITE, &params).await.map(drop)
 }
 
@@ -115,20 +115,30 @@ pub(crate) async fn update(
 }
 
 /// Stores a new run, which replaces any earlier one.
-pub(crate) async fn start(store: &SeaOrmStore, name: &str, by: &str) -> Result<BackfillRun, DbErr> {
-    let run = BackfillRun::new(name, by, clock(store, None).await?);
+pub(crate) async fn start(
+    store: &SeaOrmStore,
+    name: &str,
+    definition: Option<BackfillDefinition>,
+    by: &str,
+) -> Result<BackfillRun, DbErr> {
+    let run = BackfillRun::new(name, definition, by, clock(store, None).await?);
     let tx = store.begin().await?;
     write(store, &tx, &run).await?;
     tx.commit().await.map(|()| run)
 }
 
 /// Stores a new run unless the backfill has one. Returns whether this call has stored it.
-pub(crate) async fn start_once(store: &SeaOrmStore, name: &str, by: &str) -> Result<bool, DbErr> {
+pub(crate) async fn start_once(
+    store: &SeaOrmStore,
+    name: &str,
+    definition: BackfillDefinition,
+    by: &str,
+) -> Result<bool, DbErr> {
     // The INSERT would wait for a page, and leave an error in the server's log at each start of a replica.
     if read(store, name).await?.is_some() {
         return Ok(false);
     }
-    let run = json!(BackfillRun::new(name, by, clock(store, None).await?)).to_string();
+    let run = BackfillRun::new(name, Some(definition), by, clock(store, None).await?).to_stored();
     let tx = store.begin().await?;
     if super::compare_and_set(store, &tx, (ControlKind::Backfill, name), None, &run).await? {
         tx.commit().await.map(|()| true)
@@ -137,7 +147,7 @@ pub(crate) async fn start_once(store: &SeaOrmStore, name: &str, by: &str) -> Res
     }
 }
 
-/// Starts a run for an operator, who has only typed its name.
+/// Starts a run for an operator, who has only typed its name. The run gets the definition of the live relays.
 pub(crate) async fn start_announced(
     store: &SeaOrmStore,
     name: &str,
@@ -149,13 +159,22 @@ pub(crate) async fn start_announced(
         let nearest = control.nearest_backfill(name).map(str::to_owned);
         return Err(OperateError::Backfill { name: name.to_owned(), nearest });
     }
-    Ok(start(store, name, by).await.map_err(|error| store_error("start a backfill", error))?)
+    let definition = control.definitions_of(name).next();
+    if definition.is_some_and(|first| {
+        control.definitions_of(name).any(|other| !control.is_same_backfill(first, other))
+    }) {
+        return Err(OperateError::BackfillDiffers { name: name.to_owned() });
+    }
+    Ok(start(store, name, definition.cloned(), by)
+        .await
+        .map_err(|error| store_error("start a backfill", error))?)
 }
 
 pub(crate) async fn cancel(store: &SeaOrmStore, name: &str, by: &str) -> Result<BackfillRun, OperateError> {
     OperateError::check_texts(by, None)?;
     let cancel = |run: &mut BackfillRun| {
-        let is_open = run.is_running() || (run.state == BackfillState::Finished && run.left_out > 0);
+        let is_incomplete = run.left_out > 0 || run.unseen_rows().is_some();
+        let is_open = run.is_running() || (run.state == BackfillState::Finished && is_incomplete);
         run.state = BackfillState::Cancelled;
         run.cancelled_by = Some(by.to_owned());
         run.wait = None;

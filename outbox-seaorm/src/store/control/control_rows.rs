@@ -55,7 +55,7 @@ pub(super) async fn read_cached<T>(
     let cache = || store.control_cache.0.lock();
     let cached = cache().clone();
     // A pinned clock gives all changes the same timestamp, so the cache couldn't be validated.
-    if let (Some(cached), None) = (cached, store.pinned)
+    if let (Some(cached), None) = (cached, store.pinned())
         && let Some(rows) = complete(select(store, &store.db, SMALL_VALUE, "").await?, &cached)
     {
         return parse(&rows);

@@ -12,6 +12,7 @@ pub(super) mod jobs;
 pub(super) mod permits;
 pub(crate) mod registry;
 pub(super) mod schedules;
+pub(crate) mod submissions;
 
 use super::{SeaOrmStore, convert::store_error};
 use crate::{
@@ -27,12 +28,12 @@ use control_rows::{ControlRow, read_cached};
 use outbox_core::{
     MessageId, StoreError,
     operate::{HandlerSets, LiveRelay, Pause, PauseEntry},
-    spi::{Announcement, Control, catch_up::Job, delivery::Table},
+    spi::{Announcement, BackfillDefinition, Control, catch_up::Job, delivery::Table},
 };
 use sea_orm::{ConnectionTrait, DbErr, Statement};
 use serde::Deserialize;
 use serde_json::json;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The JSON value of a relay's heartbeat row, which lists its handlers.
 #[derive(Deserialize)]
@@ -49,6 +50,11 @@ struct StoredAnnouncement {
     /// The names of the backfills that the relay's process can run.
     #[serde(default)]
     backfills: BTreeSet<String>,
+    #[serde(default)]
+    backfill_definitions: BTreeMap<String, BackfillDefinition>,
+    /// Whether the relay respects the receivers of a backfill's events.
+    #[serde(default)]
+    receivers: bool,
 }
 
 const WRITE: &str = "INSERT INTO {control} (kind, name, value, updated_at, expires_at, reason) VALUES :entries
@@ -155,9 +161,11 @@ pub(super) async fn announce(store: &SeaOrmStore, announcement: &Announcement<'_
         // A relay that reads these two keys opens no queue, or accepts no pause of a header, while a peer lacks them.
         "deliveries": true,
         "header_pauses": true,
+        "receivers": true,
     });
     if let Some(feed) = &store.backfills {
-        value["backfills"] = json!(feed.names);
+        value["backfills"] = json!(feed.definitions.keys().collect::<Vec<_>>());
+        value["backfill_definitions"] = json!(feed.definitions);
     }
     let mut entries = Entries::new(store);
     if announcement.is_new {
@@ -230,7 +238,7 @@ pub(super) fn parse_rows(store: &SeaOrmStore, rows: &[ControlRow]) -> Result<Con
     for row in rows {
         add(&mut control, row.clone())?;
     }
-    control.at = store.pinned.or(rows.first().map(|row| row.read_at)).unwrap_or_default();
+    control.at = store.pinned().or(rows.first().map(|row| row.read_at)).unwrap_or_default();
     Ok(control)
 }
 
@@ -266,14 +274,15 @@ fn add(control: &mut Control, row: ControlRow) -> Result<(), DbErr> {
         }
         // Ignores announcements that this version can't read.
         let announced = value.and_then(|text| serde_json::from_str::<StoredAnnouncement>(&text).ok());
-        if let Some(StoredAnnouncement { program, handlers, publications, proceed, schedules, backfills }) =
-            announced
-        {
-            control.announced_backfills.extend(backfills);
+        if let Some(announced) = announced {
+            let StoredAnnouncement { program, handlers, publications, proceed, schedules, .. } = announced;
+            control.announced_backfills.extend(announced.backfills);
             if kind == ControlKind::Program {
                 control.programs.insert(name, handlers);
             } else {
                 control.schedules.extend(schedules.map(|schedules| (name.clone(), schedules)));
+                control.backfill_definitions.extend(announced.backfill_definitions);
+                control.relays_ignoring_receivers.extend((!announced.receivers).then(|| name.clone()));
                 control.relays.push(LiveRelay { name, program, handlers, publications, proceed });
             }
         }

@@ -8,6 +8,7 @@ use crate::{
 };
 use outbox_core::{
     StoreError,
+    operate::OperateError,
     spi::{Control, Ended, RegistryUpdate, delivery::Table, forget_handlers, lane},
 };
 use sea_orm::{ConnectionTrait, DbErr};
@@ -137,7 +138,7 @@ async fn close(store: &SeaOrmStore, tx: &GuardedTransaction, handler: &str) -> R
     Ok(closes)
 }
 
-pub(crate) async fn forget_program(store: &SeaOrmStore, program: &str) -> Result<bool, StoreError> {
+pub(crate) async fn forget_program(store: &SeaOrmStore, program: &str) -> Result<bool, OperateError> {
     if !forget_handlers(store, program).await? {
         return Ok(false);
     }
@@ -146,5 +147,5 @@ pub(crate) async fn forget_program(store: &SeaOrmStore, program: &str) -> Result
         let deleted = store.write(FORGET_PROGRAM, &params, false).await;
         deleted.map(|_| true).map_err(|error| store_error("forget a program", error))
     };
-    retried(forget).await
+    Ok(retried(forget).await?)
 }

@@ -65,8 +65,11 @@ const RENAME: &str = "UPDATE {deliveries} SET message_id = :new
 
 const RENAMED: &str = "SELECT event_type FROM {deliveries} WHERE message_id = :new";
 
+/// Copies the records of calls as `Effect::for_new_id` does. The new message id serves as the new token.
 const COPY_EFFECTS: &str = "INSERT INTO {effects} (message_id, handler_id, state, token, replay, receipt, started_at)
-    SELECT :new, handler_id, state, token, replay, receipt, started_at FROM {effects} WHERE message_id = :old";
+    SELECT :new, handler_id, CASE WHEN state = 'done' THEN state ELSE 'uncertain' END,
+           CASE WHEN state = 'done' OR receipt IS NOT NULL THEN token ELSE :new END, replay, receipt, started_at
+      FROM {effects} WHERE message_id = :old";
 
 /// Selects, with a shared lock, the listed handlers whose queue is open, meaning that it accepts deliveries. The lock
 /// keeps a queue from being closed before its new deliveries are committed.
@@ -132,7 +135,8 @@ pub(in crate::store) async fn reassign_reused_ids(
             let name: String = renamed.try_get("", "event_type")?;
             handlers.extend(split_queue_name(&name).map(|(handler, _)| handler.to_owned()));
         }
-        effects::forbid_calls(store, tx, new, handlers).await?;
+        effects::forbid_calls(store, tx, handlers.into_iter().map(|handler| (new, handler)).collect())
+            .await?;
     }
     Ok(!found.is_empty())
 }

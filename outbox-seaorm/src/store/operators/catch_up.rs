@@ -10,13 +10,15 @@ use crate::{
         claiming::turns::{ids_by_key_index, keys_params},
         conflict::retried,
         control::{deletions, jobs},
-        convert::{event_name, progress, store_error},
+        convert::{event_name, progress, receivers, store_error},
         finishing::deliveries::{hand_over, open_queues, reassign_reused_ids},
+        unhandled,
     },
 };
 use outbox_core::{
     ErrorClass, RowId, StoreError, StoreErrorKind,
     spi::{
+        ReceiverIds,
         catch_up::{Past, PastRow, Reached, Step},
         delivery::{Table, queue_key, queue_name},
     },
@@ -38,19 +40,33 @@ const FIRST: &str = "SELECT MIN(id) AS id FROM (
         SELECT MIN(id + 0) AS id FROM {outbox} {live_index} WHERE finished_at >= :since
          UNION ALL SELECT MIN(id + 0) FROM {outbox} WHERE resolved_at >= :since
          UNION ALL SELECT MIN(id + 0) FROM {outbox} {live_index}
-                    WHERE finished_at IS NULL AND (claims > 0 OR handler_progress IS NOT NULL)) AS firsts";
+                    WHERE finished_at IS NULL AND (claims > 0 OR handler_progress IS NOT NULL OR ordering_key IS NOT NULL)) AS firsts";
 
 /// Selects the next page of outbox rows that aren't replays, each with the state of its latest replay, if any.
 const ROWS: &str = "SELECT o.id, o.event_type, o.event_version, o.ordering_key, o.status = 'dead' AS is_dead, o.finished_at,
         o.resolved_at, n.lease_token IS NOT NULL AS leased, n.status = 'dispatched' OR n.resolved_at IS NOT NULL AS ended,
         n.status = 'dead' AND n.resolved_at IS NULL AS is_dead_letter, n.error_class, n.operated_by,
-        {text n.handler_progress} AS handler_progress, o.has_header
+        {text n.handler_progress} AS handler_progress, o.has_header,
+        CASE WHEN {text n.headers} LIKE :receivers THEN {text n.headers} END AS headers
       FROM (SELECT id, message_id, event_type, event_version, ordering_key, status, resolved_at, finished_at,
                    :has_header AS has_header
-              FROM {outbox} WHERE id > :after AND replay = 0 ORDER BY id LIMIT :limit) AS o
+              FROM :source ORDER BY id LIMIT :limit) AS o
       JOIN {outbox} AS n ON n.id = CASE WHEN o.status = 'dead'
            THEN (SELECT{by_message r} r.id FROM {outbox} AS r WHERE r.message_id = o.message_id ORDER BY r.replay DESC LIMIT 1) ELSE o.id END
      ORDER BY o.id";
+
+/// The `:source` of [`ROWS`] that reads the outbox by id.
+const BY_ID: &str = "{outbox} WHERE id > :after AND replay = 0";
+
+/// Selects the rows that can matter to a catch-up from the time `:since`; see `Step::candidates`.
+const CANDIDATES: &str = "SELECT id, replay FROM {outbox} {live_index} WHERE finished_at >= :since
+     UNION SELECT id, replay FROM {outbox} WHERE resolved_at >= :since
+     UNION SELECT id, replay FROM {outbox} {live_index} WHERE finished_at IS NULL
+     UNION SELECT d.id, d.replay FROM {outbox} AS d WHERE {unresolved d}";
+
+/// Selects the next page of them. With `+ 0`, the planner can't use the primary key instead of their indexes.
+const NEXT_CANDIDATES: &str = "SELECT id AS wanted FROM (:candidates) AS candidates
+     WHERE id + 0 > :after AND replay + 0 = 0 ORDER BY id + 0 LIMIT :limit";
 
 /// Selects a claimed row of each listed ordering key.
 const LEASED: &str = "SELECT {bigint r.n} AS n, (
@@ -58,15 +74,17 @@ const LEASED: &str = "SELECT {bigint r.n} AS n, (
          WHERE finished_at IS NULL AND {same_key r.k} AND lease_token IS NOT NULL ORDER BY ordering_key, id LIMIT 1) AS id
       FROM {key_list}";
 
-/// Selects, for each listed ordering key, an unfinished delivery that lacks the header by which a catch-up filters.
-const MIXED: &str = "SELECT {bigint r.n} AS n, (
-        SELECT id FROM {outbox} {live_key_index}
-         WHERE finished_at IS NULL AND {same_key r.k} AND NOT (:has_header) ORDER BY ordering_key, id LIMIT 1) AS id
+/// Selects, for each listed ordering key, an unfinished delivery or a dead letter that a catch-up doesn't select.
+const MIXED: &str = "SELECT {bigint r.n} AS n, COALESCE(
+        (SELECT id FROM {outbox} {live_key_index}
+          WHERE finished_at IS NULL AND {same_key r.k} AND NOT (:is_selected) ORDER BY ordering_key, id LIMIT 1),
+        (SELECT d.id FROM {outbox} AS d
+          WHERE {unresolved d} AND {same_key r.k} AND NOT (:is_selected) ORDER BY d.ordering_key, d.id LIMIT 1)) AS id
       FROM {key_list}";
 
 /// Selects a handler's existing deliveries of the listed outbox rows.
 const DELIVERIES: &str = "SELECT{deliveries_by_message d} o.id, d.id AS delivery, d.lease_token IS NOT NULL AS leased, d.error_class,
-        d.resolved_at IS NOT NULL AS ended, d.operated_by
+        d.resolved_at IS NOT NULL AS ended, d.operated_by, {text d.handler_progress} AS handler_progress
       FROM {outbox} AS o{by_id}
       {join_deliveries_of o} AS d ON d.message_id = o.message_id AND d.event_type = {queue_name o.event_type}
      WHERE o.id {ids} AND d.occurred_at = o.occurred_at ORDER BY d.replay";
@@ -79,14 +97,16 @@ const KEPT: &str = "SELECT id FROM {outbox} WHERE id {ids}";
 type Deliveries = BTreeMap<RowId, (Past, Vec<i64>)>;
 
 pub(in crate::store) async fn step(store: &SeaOrmStore, step: &mut Step) -> Result<(), StoreError> {
+    if step.only_stores {
+        let params = Params::default();
+        *step = retried(|| run_step(store, step.clone(), &params, &[])).await?;
+        return Ok(());
+    }
     let after = match step.job.after {
         None => before_first(store, step).await.map_err(failed)?,
         after => after,
     };
-    let params =
-        Params::default().with("after", after.unwrap_or(i64::MAX)).with("limit", i64::from(step.rows));
-    let params = params.with("has_header", header_condition(step));
-    let seen = past_rows(&store.search(ROWS, &params).await.map_err(failed)?).map_err(failed)?;
+    let (params, seen) = read_page(store, step, after.unwrap_or(i64::MAX)).await.map_err(failed)?;
     let started = Instant::now();
     let locks_lanes = !step.dry_run && seen.iter().any(|row| step.wants(row));
     *step = retried(|| run_step(store, step.clone(), &params, &seen)).await?;
@@ -97,8 +117,47 @@ pub(in crate::store) async fn step(store: &SeaOrmStore, step: &mut Step) -> Resu
     Ok(())
 }
 
+/// Reads the rows of a step without locks. Returns them with the parameters of [`ROWS`] that read them again.
+async fn read_page(
+    store: &SeaOrmStore,
+    step: &mut Step,
+    after: i64,
+) -> Result<(Params, Vec<PastRow>), DbErr> {
+    let range = Params::default().with("after", after).with("limit", i64::from(step.rows));
+    let common = range
+        .clone()
+        .with("has_header", header_condition(step))
+        .with("receivers", format!("%{}%", ReceiverIds::HEADER));
+    let by_id = common.clone().with("source", Param::Each(BY_ID, vec![range.clone()]));
+    let page = past_rows(&store.search(ROWS, &by_id).await?)?;
+    let since = Params::default().with("since", store.dialect.time(step.job.since));
+    let range = range.with("candidates", Param::Each(CANDIDATES, vec![since]));
+    if step.needs_count(&page) {
+        let counted = store.search("SELECT COUNT(*) AS n FROM (:candidates) AS candidates", &range).await?;
+        step.candidates =
+            counted.first().map(|row| row.try_get("", "n").map(i64::unsigned_abs)).transpose()?;
+    }
+    if !step.prefers_candidates(&page) {
+        return Ok((by_id, page));
+    }
+    let query = Params::default().with("query", Param::Each(NEXT_CANDIDATES, vec![range]));
+    let by_indexes = common.with("source", Param::Each("{with_ids_of_query outbox}", vec![query]));
+    let page = past_rows(&store.search(ROWS, &by_indexes).await?)?;
+    Ok((by_indexes, page))
+}
+
 fn header_condition(step: &Step) -> Param {
     Param::All(vec![step.job.header.as_ref().map_or_else(|| ("1 = 1", Params::default()), has_header)])
+}
+
+/// Returns the SQL condition that a catch-up selects a delivery, whenever its event was dispatched.
+fn selection_condition(step: &Step) -> Param {
+    let job = &step.job;
+    let event = job.event.as_ref().map(|event| {
+        ("event_type = :event_type", Params::default().with("event_type", queue_name(&job.handler, event)))
+    });
+    let limit = job.is_limited().then(|| ("1 = 0", Params::default()));
+    Param::All(job.header.as_ref().map(has_header).into_iter().chain(event).chain(limit).collect())
 }
 
 async fn before_first(store: &SeaOrmStore, step: &Step) -> Result<Option<i64>, DbErr> {
@@ -130,7 +189,7 @@ async fn run_step(
         let mixed = mixed_keys(store, &tx, &step, &rows, &known).await.map_err(failed)?;
         let chosen =
             step.choose(&rows, &busy, &mixed, deleted_until, |id| known.get(&id).map(|(state, _)| *state));
-        if !step.dry_run && !replace(store, &tx, &step, &chosen, &known).await.map_err(failed)? {
+        if !step.dry_run && !replace(store, &tx, &step, &rows, &chosen, &known).await.map_err(failed)? {
             tx.rollback().await.map_err(failed)?;
             let text = "cannot catch up, because a purge keeps deleting the events; choose a later start";
             return Err(StoreError::new(StoreErrorKind::Conflict, text));
@@ -191,14 +250,19 @@ async fn lock_and_reload(
 
 /// Adds deliveries for the events that a catch-up has chosen, replacing existing ones. Returns `false` if an event
 /// whose delivery was replaced has been deleted meanwhile, which leaves it without a delivery. Purges of earlier
-/// releases can cause that, because they ignore catch-ups.
+/// releases can cause that, because they ignore catch-ups. So can a received copy of an event without a handler.
 async fn replace(
     store: &SeaOrmStore,
     tx: &GuardedTransaction,
     step: &Step,
+    rows: &[PastRow],
     chosen: &[RowId],
     known: &Deliveries,
 ) -> Result<bool, DbErr> {
+    let rows = rows.iter().filter(|row| chosen.binary_search(&row.id).is_ok()).collect();
+    if !unhandled::record_delivery(store, tx, &step.job.handler, rows).await? {
+        return Ok(false);
+    }
     let events: Vec<_> = chosen.iter().filter(|id| known.contains_key(id)).collect();
     if !events.is_empty() {
         let rows = events.iter().flat_map(|id| &known[id].1).copied();
@@ -226,8 +290,8 @@ async fn leased_keys(
     Ok(leased.into_iter().map(|(index, _)| keys[index].clone()).collect())
 }
 
-/// Returns the ordering keys that have both a delivery that this step of a catch-up could replace, and an unfinished
-/// delivery without the header by which the catch-up filters.
+/// Returns the ordering keys that have an open delivery which a catch-up doesn't select. Unless this is a dry run, it checks only
+/// the keys with a delivery that the step could replace, because the query reads past all deliveries of earlier steps.
 async fn mixed_keys(
     store: &SeaOrmStore,
     tx: &GuardedTransaction,
@@ -235,15 +299,15 @@ async fn mixed_keys(
     rows: &[PastRow],
     known: &Deliveries,
 ) -> Result<BTreeSet<String>, DbErr> {
-    let delivered = rows.iter().filter(|row| step.job.header.is_some() && known.contains_key(&row.id));
-    let keys = Vec::from_iter(delivered.flat_map(|row| &row.key).collect::<BTreeSet<_>>());
-    if keys.is_empty() {
+    let matters = |row: &&PastRow| if step.dry_run { step.wants(row) } else { known.contains_key(&row.id) };
+    let keys = Vec::from_iter(rows.iter().filter(matters).flat_map(|row| &row.key).collect::<BTreeSet<_>>());
+    if keys.is_empty() || !step.job.is_partial() {
         return Ok(BTreeSet::new());
     }
     let store = store.of(Table::Deliveries);
     let stored = keys.iter().map(|key| queue_key(&step.job.handler, key));
     let params = keys_params(&store, stored.collect::<Vec<_>>().iter(), &[])
-        .with("has_header", header_condition(step));
+        .with("is_selected", selection_condition(step));
     let mixed = ids_by_key_index(&tx.query_all_raw(store.statement(MIXED, &params)).await?)?;
     Ok(mixed.into_iter().map(|(index, _)| keys[index].clone()).collect())
 }
@@ -261,8 +325,9 @@ async fn deliveries_of(
     let ids = store.dialect.ids(rows.iter().map(|row| row.id.0));
     let params = Params::default().with("ids", ids).with("queue", queue_name(handler, ""));
     for row in tx.query_all_raw(store.statement(DELIVERIES, &params)).await? {
-        let newest = state(&row)?;
-        let (state, rows) = known.entry(RowId(row.try_get("", "id")?)).or_insert((newest, Vec::new()));
+        let id = RowId(row.try_get("", "id")?);
+        let newest = state(&row)?.of_delivery(&progress(&row, id).unwrap_or_default());
+        let (state, rows) = known.entry(id).or_insert((newest, Vec::new()));
         *state = newest;
         rows.push(row.try_get("", "delivery")?);
     }
@@ -286,15 +351,18 @@ fn past_rows(rows: &[QueryResult]) -> Result<Vec<PastRow>, DbErr> {
         let id = RowId(row.try_get("", "id")?);
         let is_dead = row.try_get("", "is_dead")?;
         let finished_at: Option<_> = row.try_get("", "finished_at")?;
+        let resolved_at: Option<_> = row.try_get("", "resolved_at")?;
         Ok(PastRow {
             id,
             event: event_name(row)?,
             key: row.try_get("", "ordering_key")?,
-            ended_at: if is_dead { row.try_get("", "resolved_at")? } else { finished_at },
+            ended_at: if is_dead { resolved_at } else { finished_at },
             died_at: if is_dead { finished_at } else { None },
             state: state(row)?,
             is_dead_letter: row.try_get("", "is_dead_letter")?,
+            is_unhandled: !is_dead && resolved_at.is_some(),
             has_header: row.try_get("", "has_header")?,
+            receivers: receivers(row),
             // A row whose progress can't be read isn't dispatched, so its handlers are still owed it.
             progress: progress(row, id).unwrap_or_default(),
         })

@@ -1,26 +1,21 @@
-//! Deletes some messages of an aggregate from all tables, in one transaction.
+//! Deletes some messages of an erasure from all tables, in one transaction.
 
+use super::list;
 use crate::{
     connection::GuardedTransaction,
-    sql::{lists::one_of, template::Params},
-    store::{SeaOrmStore, control::deletions},
+    sql::{Fault, fault, lists::one_of, template::Params},
+    store::{SeaOrmStore, clock::clock, control::deletions, convert::RowReader},
 };
 use outbox_core::{
     MessageId,
-    operate::Erase,
+    operate::{Erase, ListedRow},
     spi::{delivery::Table, lane},
 };
-use sea_orm::{ConnectionTrait, DbErr, QueryResult};
+use sea_orm::{ConnectionTrait, DbBackend, DbErr};
 use std::collections::BTreeSet;
 use uuid::Uuid;
 
-/// Selects an aggregate's rows with the listed message ids. It checks the aggregate, because a delivery of a purged
-/// event can share its message id with another aggregate's event.
-const ROWS: &str =
-    "SELECT id, message_id, ordering_key, COALESCE(lease_expires_at > :now, FALSE) AS is_held FROM {outbox}
-     WHERE message_id IN (:messages) AND aggregate_type = :type AND aggregate_id = :id";
-
-/// Locks rows by their ids. With a lock in [`ROWS`], MySQL could scan the table, and wait for each open save.
+/// Locks rows by their ids. With a lock in the query by message ids, MySQL could scan the table, and wait for each open save.
 const LOCK_ROWS: &str = "SELECT id FROM {with_ids outbox}{lock}";
 
 const DELETE_ROWS: &str = "{delete outbox} FROM {with_ids outbox}";
@@ -32,40 +27,45 @@ const OTHER_ATTEMPTS: &str = "SELECT DISTINCT outbox_id FROM {attempts} WHERE me
 
 const DELETE_EFFECTS: &str = "DELETE FROM {effects} WHERE message_id IN (:messages)";
 
-struct RowToErase {
-    id: i64,
-    message: Uuid,
-    key: Option<String>,
-    is_held: bool,
+const PROBE: &str = "SELECT id FROM {outbox} WHERE 1 = 0";
+
+/// Rows of both tables, with their ids as they are stored.
+type RowsOfTables = Vec<(Table, ListedRow)>;
+
+/// Returns the store of the service's received events, if its tables exist.
+pub(super) async fn received(store: &SeaOrmStore) -> Result<Option<SeaOrmStore>, DbErr> {
+    let tables = store.received_tables.or_else(|| store.names.names().for_received_events());
+    let Some(received) = tables.map(|tables| store.sibling(tables)) else { return Ok(None) };
+    let exists = match received.db.query_all_raw(received.statement(PROBE, &Params::default())).await {
+        Ok(_) => true,
+        Err(error) => match fault(&error) {
+            Fault::Schema => false,
+            // To a login with privileges only for single tables, MySQL also denies a table that doesn't exist.
+            Fault::Denied => store.dialect.backend != DbBackend::MySql,
+            _ => return Err(error),
+        },
+    };
+    Ok(exists.then_some(received))
 }
 
-/// Deletes an aggregate's messages from all tables, except messages with a row under an active lease. Returns the
-/// number of deleted messages.
+/// Deletes the `messages` that the request allows from all tables, and returns their number.
 pub(in crate::store) async fn erase(
     store: &SeaOrmStore,
     request: &Erase<'_>,
     messages: &[MessageId],
 ) -> Result<u64, DbErr> {
-    let params = store
-        .now()
-        .with("messages", one_of(messages.iter().map(|id| id.as_uuid())))
-        .with("type", request.aggregate_type)
-        .with("id", request.aggregate_id);
+    let now = clock(store, request.now).await?;
+    let params = Params::default().with("messages", one_of(messages.iter().map(|id| id.as_uuid())));
     let tx = store.begin().await?;
     // Like claims, lock the lanes first.
     let seen = rows(store, &tx, &params).await?;
-    store
-        .lock_lanes(&tx, seen.iter().flatten().filter_map(|row| row.key.as_deref()).map(lane).collect())
-        .await?;
-    let locked = lock_rows(store, &tx, &params, seen).await?;
-    let held: BTreeSet<_> =
-        locked.iter().flatten().filter(|row| row.is_held).map(|row| row.message).collect();
-    let mut erased = BTreeSet::new();
-    for (table, mut rows) in Table::ALL.into_iter().zip(locked) {
-        rows.retain(|row| !held.contains(&row.message));
-        erased.extend(rows.iter().map(|row| row.message));
-        delete(&store.of(table), &tx, rows).await?;
+    let lanes = seen.iter().filter_map(|(_, row)| row.ordering_key.as_deref()).map(lane).collect();
+    store.lock_lanes(&tx, lanes).await?;
+    let erasable = request.erasable(lock_rows(store, &tx, &params, seen).await?, now);
+    for table in Table::ALL {
+        delete(&store.of(table), &tx, &of_table(&erasable, table)).await?;
     }
+    let erased: BTreeSet<_> = erasable.iter().map(|(_, row)| row.message_id.as_uuid()).collect();
     if !erased.is_empty() {
         let params = Params::default().with("messages", one_of(erased.iter().copied()));
         store.execute(&tx, DELETE_EFFECTS, &params).await?;
@@ -92,19 +92,24 @@ async fn delete_other_attempts(
     Ok(())
 }
 
-/// Locks the rows in `seen`, and returns the current rows to erase. A replay or a hand-over can add rows until then, which
-/// are locked too.
+fn of_table(rows: &[(Table, ListedRow)], table: Table) -> Vec<&ListedRow> {
+    rows.iter().filter(|(own, _)| *own == table).map(|(_, row)| row).collect()
+}
+
+/// Locks the rows in `seen`, and returns the current rows of their messages. A replay or a hand-over can add rows until then,
+/// which are locked too.
 async fn lock_rows(
     store: &SeaOrmStore,
     tx: &GuardedTransaction,
     params: &Params,
-    mut seen: Vec<Vec<RowToErase>>,
-) -> Result<Vec<Vec<RowToErase>>, DbErr> {
+    mut seen: RowsOfTables,
+) -> Result<RowsOfTables, DbErr> {
     let mut locked = Table::ALL.map(|_| BTreeSet::new());
     loop {
         let mut is_complete = true;
-        for ((table, rows), locked) in Table::ALL.into_iter().zip(&seen).zip(&mut locked) {
-            let new: Vec<_> = rows.iter().map(|row| row.id).filter(|id| locked.insert(*id)).collect();
+        for (table, locked) in Table::ALL.into_iter().zip(&mut locked) {
+            let new: Vec<_> =
+                of_table(&seen, table).iter().map(|row| row.id.0).filter(|id| locked.insert(*id)).collect();
             if !new.is_empty() {
                 is_complete = false;
                 let ids = Params::default().with("ids", store.dialect.ids(new.into_iter()));
@@ -118,37 +123,36 @@ async fn lock_rows(
     }
 }
 
-/// Selects the rows to erase, with one list for each table of `Table::ALL`.
+/// Reads the rows of the messages. It omits a message with an unreadable row, which may still be owed to a handler.
 async fn rows(
     store: &SeaOrmStore,
     tx: &GuardedTransaction,
-    params: &Params,
-) -> Result<Vec<Vec<RowToErase>>, DbErr> {
-    let read = |row: &QueryResult| {
-        Ok(RowToErase {
-            id: row.try_get("", "id")?,
-            message: row.try_get("", "message_id")?,
-            key: row.try_get("", "ordering_key")?,
-            is_held: row.try_get("", "is_held")?,
-        })
-    };
-    let mut tables = Vec::new();
+    messages: &Params,
+) -> Result<RowsOfTables, DbErr> {
+    let mut rows = Vec::new();
+    let mut damaged = BTreeSet::new();
     for table in Table::ALL {
-        let rows = tx.query_all_raw(store.of(table).statement(ROWS, params)).await?;
-        tables.push(rows.iter().map(read).collect::<Result<_, DbErr>>()?);
+        for found in tx.query_all_raw(list::of_messages(&store.of(table), messages)).await? {
+            if let Ok(row) = RowReader::of(&found).and_then(|reader| list::read(&reader, true)) {
+                rows.push((table, row));
+            } else {
+                damaged.insert(found.try_get::<Uuid>("", "message_id")?);
+            }
+        }
     }
-    Ok(tables)
+    rows.retain(|(_, row)| !damaged.contains(&row.message_id.as_uuid()));
+    Ok(rows)
 }
 
 /// Deletes rows with their failure history, and makes the next row of each ordering key claimable. That row may belong
 /// to another aggregate.
-async fn delete(store: &SeaOrmStore, tx: &GuardedTransaction, rows: Vec<RowToErase>) -> Result<(), DbErr> {
+async fn delete(store: &SeaOrmStore, tx: &GuardedTransaction, rows: &[&ListedRow]) -> Result<(), DbErr> {
     if rows.is_empty() {
         return Ok(());
     }
-    let params = Params::default().with("ids", store.dialect.ids(rows.iter().map(|row| row.id)));
+    let params = Params::default().with("ids", store.dialect.ids(rows.iter().map(|row| row.id.0)));
     store.execute(tx, DELETE_ATTEMPTS, &params).await?;
     store.execute(tx, DELETE_ROWS, &params).await?;
-    let keys: BTreeSet<_> = rows.into_iter().filter_map(|row| row.key).collect();
+    let keys: BTreeSet<_> = rows.iter().filter_map(|row| row.ordering_key.clone()).collect();
     store.give_turns(tx, &Vec::from_iter(keys)).await
 }

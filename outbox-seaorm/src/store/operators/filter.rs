@@ -87,6 +87,10 @@ pub(super) fn of_filter(store: &SeaOrmStore, filter: &ListFilter, at: DateTime<U
         all.push(of_handler(store, handler, &filter.handler_events));
         all.extend((store.names.table == Table::Outbox).then(|| is_left_for(handler)));
     }
+    if !filter.aggregate_ids.is_empty() {
+        let ids = filter.aggregate_ids.iter().map(|id| id.as_str().into()).collect();
+        all.push(("o.aggregate_id IN (:v)", none().with("v", Param::Values(ids))));
+    }
     all.extend(filter.waits_for.iter().map(|wanted| waits_for(store, wanted)));
     all.extend(filter.errors.has_conditions().then(|| may_have_error(store.names.table, &filter.errors)));
     all.extend(filter.header.as_ref().map(has_header));
@@ -102,9 +106,10 @@ pub(super) fn of_filter(store: &SeaOrmStore, filter: &ListFilter, at: DateTime<U
     ] {
         all.extend(age.map(|age| (condition, none().with("v", ago(age)))));
     }
-    let died = |time| none().with("v", store.dialect.time(time));
-    all.extend(filter.dead_before.map(|then| ("o.status = 'dead' AND o.finished_at < :v", died(then))));
-    all.extend(filter.dead_since.map(|then| ("o.status = 'dead' AND o.finished_at >= :v", died(then))));
+    let ended = |time| none().with("v", store.dialect.time(time));
+    all.extend(filter.dead_before.map(|then| ("o.status = 'dead' AND o.finished_at < :v", ended(then))));
+    all.extend(filter.dead_since.map(|then| ("o.status = 'dead' AND o.finished_at >= :v", ended(then))));
+    all.extend(filter.finished_since.map(|then| ("o.finished_at >= :v", ended(then))));
     all
 }
 

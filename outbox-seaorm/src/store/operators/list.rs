@@ -1,12 +1,15 @@
 //! Lists and shows rows.
 
-use super::filter::{Condition, UNRESOLVED, of_filter, waiting_condition};
+use super::{
+    aggregate_index,
+    filter::{Condition, UNRESOLVED, of_filter, waiting_condition},
+};
 use crate::{
     sql::template::{Param, Params},
     store::{
         SeaOrmStore,
         clock::clock,
-        convert::{RowReader, store_error},
+        convert::{RowReader, receivers, store_error},
     },
 };
 use chrono::{DateTime, Utc};
@@ -18,13 +21,17 @@ use outbox_core::{
     },
     spi::delivery::Table,
 };
-use sea_orm::{DbErr, QueryResult};
+use sea_orm::{DbErr, QueryResult, Statement};
 use uuid::Uuid;
 
 /// Maximum number of rows that a listing sorts. If a [`Section`] has more, the listing scans the table by id instead.
 const MAX_SORTED_ROWS: i64 = 100_000;
 
-const LIST: &str = "SELECT o.id, o.message_id, o.event_type, o.event_version, o.aggregate_type, o.aggregate_id, o.aggregate_version,
+/// The most rows that a listing counts to find the end of its scan. Further rows are estimated from their ids, because counting
+/// them would read the table twice.
+const MAX_COUNTED_ROWS: u32 = 20_000;
+
+pub(super) const LIST: &str = "SELECT o.id, o.message_id, o.event_type, o.event_version, o.aggregate_type, o.aggregate_id, o.aggregate_version,
         o.ordering_key, o.correlation_id, o.causation_id, o.status, o.attempts, o.claims, o.available_at, o.claimed_by,
         o.lease_expires_at, o.occurred_at, o.created_at, o.finished_at, o.resolved_at, o.give_up_at,
         {text o.handler_progress} AS handler_progress, o.error_class, o.last_error, o.failing_since,
@@ -41,14 +48,20 @@ const LIST: &str = "SELECT o.id, o.message_id, o.event_type, o.event_version, o.
 
 const CONTENTS: &str = ", {text o.payload} AS payload, {text o.headers} AS headers";
 
+const HEADERS: &str = ", '' AS payload, {text o.headers} AS headers";
+
 /// A subset of the outbox's rows that has its own index. A search reads as few sections as possible, so that it doesn't
 /// read all dispatched rows to find unfinished rows or dead letters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Section {
+pub(super) enum Section {
     /// The whole table, by id.
     All,
     /// The rows of one message, found by its message id.
     Message,
+    /// The rows of some aggregates, if the table has the optional index.
+    Aggregate,
+    /// The rows that were finished since the time in the filter.
+    Finished,
     Live,
     Unresolved,
     Resolved,
@@ -57,6 +70,7 @@ enum Section {
 fn sections(filter: &ListFilter, table: Table) -> &'static [Section] {
     match filter.state {
         _ if filter.message_id.is_some() => &[Section::Message],
+        _ if filter.finished_since.is_some() => &[Section::Finished],
         StateFilter::Live | StateFilter::Status(Status::Pending | Status::Claimed) => &[Section::Live],
         state if waiting_condition(state).is_some() => &[Section::Live],
         StateFilter::Unresolved | StateFilter::Replayable => &[Section::Unresolved],
@@ -89,16 +103,14 @@ pub(in crate::store) async fn list(
         return Ok(ListPage::default());
     }
     let at = clock(store, request.now).await.map_err(failed)?;
+    let contents = match request {
+        ListRequest { contents: true, .. } => CONTENTS,
+        ListRequest { headers: true, .. } => HEADERS,
+        _ => "",
+    };
     let mut found = Vec::new();
     let mut last_read = None;
-    let mut sections = sections(request.filter, store.names.table);
-    for section in sections {
-        if is_large(store, request, *section).await.map_err(failed)? {
-            sections = &[Section::All];
-            break;
-        }
-    }
-    for section in sections {
+    for section in cheapest_sections(store, request, at).await.map_err(failed)? {
         let mut conditions = conditions(store, request, *section, at);
         if *section == Section::All {
             last_read = self::last_read(store, request).await.map_err(failed)?;
@@ -106,14 +118,14 @@ pub(in crate::store) async fn list(
             conditions.extend(last_read.map(|id| (condition, Params::default().with("v", id.0))));
         }
         let params = Params::default()
-            .with("contents", Param::Sql(if request.contents { CONTENTS } else { "" }))
+            .with("contents", Param::Sql(contents))
             .with("conditions", Param::All(conditions))
             .with("order", Param::Sql(order(*section == Section::All, request.newest_first)))
             .with("limit", i64::from(request.bounded_limit()));
         let rows = store.search(LIST, &params).await;
         for row in rows.map_err(failed)? {
             let reader = RowReader::of(&row)?;
-            found.push((reader.id(), read(&reader, request.contents)));
+            found.push((reader.id(), read(&reader, !contents.is_empty())));
         }
     }
     found.sort_by_key(|(id, _)| *id);
@@ -123,7 +135,12 @@ pub(in crate::store) async fn list(
     let is_full = found.len() >= limit;
     found.truncate(limit);
     let next = if is_full { found.last().map(|(id, _)| *id) } else { last_read };
-    let mut page = ListPage { next, ..ListPage::default() };
+    Ok(ListPage { next, ..page_of(found) })
+}
+
+/// Separates the rows that this version can read from the others.
+pub(super) fn page_of(found: Vec<(RowId, Result<ListedRow, StoreError>)>) -> ListPage {
+    let mut page = ListPage::default();
     for (id, row) in found {
         match row {
             Ok(row) => page.rows.push(row),
@@ -133,17 +150,46 @@ pub(in crate::store) async fn list(
             }
         }
     }
-    Ok(page)
+    page
 }
 
-/// Returns the id at which a table scan reaches `request.max_read` rows, or `None` if there is no limit or the table
+/// Returns the sections that hold the rows of a request, or the whole table if one of them is too large to sort.
+pub(super) async fn cheapest_sections(
+    store: &SeaOrmStore,
+    request: &ListRequest<'_>,
+    at: DateTime<Utc>,
+) -> Result<&'static [Section], DbErr> {
+    let indexed = sections(request.filter, store.names.table);
+    let mut are_small = indexed != [Section::All];
+    for section in indexed {
+        are_small = are_small && !is_large(store, request, *section, at).await?;
+    }
+    if are_small {
+        return Ok(indexed);
+    }
+    let uses_index = request.filter.has_aggregate_id()
+        && aggregate_index::exists(store).await?
+        && !is_large(store, request, Section::Aggregate, at).await?;
+    Ok(if uses_index { &[Section::Aggregate] } else { &[Section::All] })
+}
+
+/// Returns the id at which a table scan has read at most `request.max_read` rows, or `None` if there is no limit or the table
 /// ends first.
 async fn last_read(store: &SeaOrmStore, request: &ListRequest<'_>) -> Result<Option<RowId>, DbErr> {
     let Some(rows) = request.max_read else { return Ok(None) };
+    let counted = nth_id(store, request, rows.min(MAX_COUNTED_ROWS)).await?;
+    let Some(RowId(id)) = counted.filter(|_| rows > MAX_COUNTED_ROWS) else { return Ok(counted) };
+    let span = i64::from(rows - MAX_COUNTED_ROWS - 1);
+    let passed = id.saturating_add(if request.newest_first { -span } else { span });
+    nth_id(store, &ListRequest { after: Some(RowId(passed)), ..*request }, 1).await
+}
+
+/// Returns the id of a row after the request's cursor, whatever the filter is. The first one has the number 1.
+async fn nth_id(store: &SeaOrmStore, request: &ListRequest<'_>, number: u32) -> Result<Option<RowId>, DbErr> {
     let params = Params::default()
         .with("conditions", Param::All(vec![after(request)]))
         .with("order", Param::Sql(order(true, request.newest_first)))
-        .with("rows", i64::from(rows.saturating_sub(1)));
+        .with("rows", i64::from(number.saturating_sub(1)));
     let sql =
         "SELECT o.id AS last_read FROM {outbox} AS o WHERE :conditions ORDER BY :order LIMIT 1 OFFSET :rows";
     let rows = store.search(sql, &params).await?;
@@ -163,7 +209,12 @@ fn after(request: &ListRequest<'_>) -> (&'static str, Params) {
 
 /// Whether `section`, an indexed subset of the table, has so many rows that reading the table by id is faster than
 /// sorting them.
-async fn is_large(store: &SeaOrmStore, request: &ListRequest<'_>, section: Section) -> Result<bool, DbErr> {
+async fn is_large(
+    store: &SeaOrmStore,
+    request: &ListRequest<'_>,
+    section: Section,
+    at: DateTime<Utc>,
+) -> Result<bool, DbErr> {
     let sql = match section {
         // Indexes find the rows of a key.
         _ if request.filter.ordering_key.is_some() && store.names.table == Table::Outbox => return Ok(false),
@@ -174,15 +225,21 @@ async fn is_large(store: &SeaOrmStore, request: &ListRequest<'_>, section: Secti
         Section::Resolved => {
             "SELECT 1 AS one FROM {outbox} WHERE resolved_at IS NOT NULL LIMIT 1 OFFSET :rows"
         }
-        Section::All | Section::Message => return Ok(false),
+        Section::Aggregate => "SELECT 1 AS one FROM {outbox} AS o WHERE :aggregates LIMIT 1 OFFSET :rows",
+        Section::All | Section::Message | Section::Finished => return Ok(false),
     };
-    let params = Params::default().with("rows", MAX_SORTED_ROWS);
+    let mut aggregates = ListFilter::default();
+    aggregates.aggregate_id.clone_from(&request.filter.aggregate_id);
+    aggregates.aggregate_ids.clone_from(&request.filter.aggregate_ids);
+    let params = Params::default()
+        .with("rows", MAX_SORTED_ROWS)
+        .with("aggregates", Param::All(of_filter(store, &aggregates, at)));
     Ok(!store.search(sql, &params).await?.is_empty())
 }
 
 /// Returns the ORDER BY expression that sorts by id. Without `by_primary_key` it uses `id + 0`, which is in no index, which
 /// keeps the planner from using the primary key and reading all finished rows.
-fn order(by_primary_key: bool, newest_first: bool) -> &'static str {
+pub(super) fn order(by_primary_key: bool, newest_first: bool) -> &'static str {
     match (by_primary_key, newest_first) {
         (true, false) => "o.id",
         (true, true) => "o.id DESC",
@@ -191,14 +248,14 @@ fn order(by_primary_key: bool, newest_first: bool) -> &'static str {
     }
 }
 
-fn conditions(
+pub(super) fn conditions(
     store: &SeaOrmStore,
     request: &ListRequest<'_>,
     section: Section,
     at: DateTime<Utc>,
 ) -> Vec<Condition> {
     let of_section = match section {
-        Section::All | Section::Message => "1 = 1",
+        Section::All | Section::Message | Section::Aggregate | Section::Finished => "1 = 1",
         Section::Live => "o.finished_at IS NULL",
         Section::Unresolved => UNRESOLVED,
         Section::Resolved => "o.resolved_at IS NOT NULL",
@@ -209,7 +266,7 @@ fn conditions(
     all
 }
 
-fn read(reader: &RowReader<'_>, contents: bool) -> Result<ListedRow, StoreError> {
+pub(super) fn read(reader: &RowReader<'_>, contents: bool) -> Result<ListedRow, StoreError> {
     let message_id = MessageId::from(reader.get::<Uuid>("message_id")?);
     let event = (reader.get("event_type")?, reader.get("event_version")?);
     let mut row = ListedRow::pending(reader.id(), message_id, event, reader.get("created_at")?);
@@ -247,18 +304,19 @@ fn read(reader: &RowReader<'_>, contents: bool) -> Result<ListedRow, StoreError>
 pub(super) async fn show(store: &SeaOrmStore, id: RowId, contents: bool) -> Result<RowDetails, OperateError> {
     let failed = |error| store_error("show a row", error);
     let params = Params::default()
-        .with("contents", Param::Sql(if contents { CONTENTS } else { "" }))
+        .with("contents", Param::Sql(if contents { CONTENTS } else { HEADERS }))
         .with("conditions", Param::All(vec![("o.id = :v", Params::default().with("v", id.0))]))
         .with("order", Param::Sql("o.id"))
         .with("limit", 1_i64);
     let rows = store.search(LIST, &params).await.map_err(failed)?;
     let row = rows.first().ok_or(OperateError::NotFound(id))?;
+    let receivers = receivers(row);
     let row = read(&RowReader::of(row)?, contents)?;
     let attempts = attempts(store, id).await.map_err(failed)?;
     let chain = chain(store, &row).await.map_err(failed)?;
     let effects =
         crate::store::finishing::effects::of_message(store, row.message_id).await.map_err(failed)?;
-    Ok(RowDetails::new(row, attempts, chain).with_effects(effects))
+    Ok(RowDetails::new(row, attempts, chain).with_effects(effects).with_receivers(receivers))
 }
 
 /// Reads the listed rows with their payloads and headers, in the form that operators and archives get.
@@ -284,6 +342,16 @@ pub(in crate::store) async fn rows_with_contents(
         .iter()
         .map(listed)
         .collect()
+}
+
+/// Builds the query for all rows of these messages, with their headers.
+pub(super) fn of_messages(store: &SeaOrmStore, messages: &Params) -> Statement {
+    let params = Params::default()
+        .with("contents", Param::Sql(HEADERS))
+        .with("conditions", Param::All(vec![("o.message_id IN (:messages)", messages.clone())]))
+        .with("order", Param::Sql(order(false, false)))
+        .with("limit", i64::from(i32::MAX));
+    store.statement(LIST, &params)
 }
 
 async fn attempts(store: &SeaOrmStore, id: RowId) -> Result<Vec<ListedAttempt>, DbErr> {

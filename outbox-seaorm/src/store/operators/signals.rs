@@ -5,7 +5,7 @@ use crate::{
     sql::template::{Param, Params},
     store::{
         SeaOrmStore,
-        claiming::blocked,
+        claiming::blocked::{self, KeyScan},
         clock::clock,
         control::tables,
         convert::{event_name, store_error},
@@ -41,7 +41,8 @@ pub(crate) async fn signals(
     let mut failing = Vec::new();
     let mut has_all = true;
     let found: Result<_, DbErr> = async {
-        let (keys, is_complete) = blocked::scan_both_tables(store, &control, MAX_BLOCKED, at).await?;
+        let KeyScan { keys, is_complete, ready } =
+            blocked::scan_both_tables(store, &control, MAX_BLOCKED, at).await?;
         let mut events = ByEvent::new();
         let mut failed = Vec::new();
         for table in tables(&control) {
@@ -53,6 +54,12 @@ pub(crate) async fn signals(
             let (rows, is_table_complete) = failing_rows(&store, &keys).await?;
             failing.extend(rows);
             has_all &= is_table_complete;
+        }
+        // These rows can be behind more rows of busy keys than the count of their event has read.
+        for (event, due) in ready {
+            if let Some(signals) = events.get_mut(&(event.name.to_string(), event.version)) {
+                signals.ready_since = signals.ready_since.into_iter().chain([due]).min();
+            }
         }
         failed.sort_by_key(|failures| Reverse(failures.last));
         let blocked = BlockedSignals::count(&keys, is_complete);
@@ -70,8 +77,7 @@ pub(crate) async fn signals(
 }
 
 /// Counts the unfinished rows of one event type by state. `unordered` and `ordered` are the due times of the oldest
-/// unclaimed rows, ignoring rows behind a claimed row of their key. With `NOT EXISTS`, PostgreSQL would scan the whole
-/// table.
+/// unclaimed rows, ignoring rows behind a claimed row of their key. The search for `ordered` ends after `:limit` such rows.
 const EVENT: &str = "SELECT {bigint :n} AS n,
         COUNT(CASE WHEN waits = 'ready' THEN 1 END) AS ready, COUNT(CASE WHEN waits = 'blocked' THEN 1 END) AS blocked,
         COUNT(CASE WHEN waits = 'retrying' THEN 1 END) AS retrying, COUNT(CASE WHEN waits = 'scheduled' THEN 1 END) AS scheduled,
@@ -82,12 +88,13 @@ const EVENT: &str = "SELECT {bigint :n} AS n,
           WHERE finished_at IS NULL AND event_type = :event_type AND event_version = :event_version
             AND ordered = 0 AND lease_token IS NULL
           ORDER BY turn_at, id LIMIT 1) AS unordered,
-        (SELECT o.turn_at FROM {outbox} AS o {live_index}
+        (SELECT CASE WHEN :claimed_before IS NULL THEN o.turn_at END AS due FROM {outbox} AS o {live_index}
           WHERE o.finished_at IS NULL AND o.event_type = :event_type AND o.event_version = :event_version
-            AND o.ordered = 1 AND o.lease_token IS NULL AND (
-                SELECT id FROM {outbox} {live_key_index}
-                 WHERE finished_at IS NULL AND replay = 0 AND {same_key o.ordering_key} AND id < o.id AND lease_expires_at > :now
-                 ORDER BY ordering_key, id LIMIT 1) IS NULL
+            AND o.ordered = 1 AND o.lease_token IS NULL AND o.turn_at <= :now AND (:claimed_before IS NULL OR o.id = (
+                SELECT id FROM {outbox} {live_index}
+                 WHERE finished_at IS NULL AND event_type = :event_type AND event_version = :event_version AND ordered = 1
+                   AND lease_token IS NULL AND turn_at <= :now
+                 ORDER BY turn_at, id LIMIT 1 OFFSET :limit))
           ORDER BY o.turn_at, o.id LIMIT 1) AS ordered
       FROM (SELECT created_at, error_class, failing_since, CASE
                 WHEN lease_expires_at <= :now THEN 'expired'
@@ -99,6 +106,11 @@ const EVENT: &str = "SELECT {bigint :n} AS n,
               FROM {outbox} {live_index}
              WHERE finished_at IS NULL AND event_type = :event_type AND event_version = :event_version
              ORDER BY ordered, turn_at, id LIMIT :limit) AS counted";
+
+/// Selects a claimed row before the row `o` in its key. With `NOT EXISTS`, PostgreSQL would scan the whole table.
+const CLAIMED_BEFORE: &str = "(SELECT id FROM {outbox} {live_key_index}
+     WHERE finished_at IS NULL AND replay = 0 AND {same_key o.ordering_key} AND id < o.id AND lease_expires_at > :now
+     ORDER BY ordering_key, id LIMIT 1)";
 
 /// Counts dead letters that still need an operator's attention and haven't been replayed.
 const DEAD_LETTERS: &str =
@@ -229,6 +241,7 @@ async fn count_events(
     let params = |(n, (name, version)): (usize, &(String, u16))| {
         let params = store.dialect.at(Some(at)).with("n", i64::try_from(n).unwrap_or(i64::MAX));
         params
+            .with("claimed_before", Param::Each(CLAIMED_BEFORE, vec![store.dialect.at(Some(at))]))
             .with("event_type", name.as_str())
             .with("event_version", i32::from(*version))
             .with("limit", i64::from(limit))

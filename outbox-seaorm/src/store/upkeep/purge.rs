@@ -9,6 +9,7 @@ use crate::{
     },
     store::{
         SeaOrmStore,
+        clock::clock,
         conflict::retried,
         control::{archive, deletions, jobs},
         convert::store_error,
@@ -17,10 +18,11 @@ use crate::{
         records,
     },
 };
+use chrono::{DateTime, Utc};
 use outbox_core::{
     Archive, StoreError,
     operate::{Purge, PurgeReport, PurgeTarget},
-    spi::{STORE_TIMEOUT, delivery::Table, with_time_limit},
+    spi::{PurgeCursor, PurgePart, STORE_TIMEOUT, delivery::Table, with_time_limit},
 };
 use sea_orm::{ConnectionTrait, DbErr, QueryResult, TryGetable};
 use std::sync::atomic::Ordering::Relaxed;
@@ -31,23 +33,26 @@ use std::sync::atomic::Ordering::Relaxed;
 fn old_rows(target: PurgeTarget) -> (&'static str, &'static str) {
     match target {
         PurgeTarget::Dispatched => (
-            "SELECT id FROM {outbox} WHERE finished_at < :before AND (status = 'dispatched' OR error_class = 'too-late'
+            "SELECT id, finished_at AS old_since FROM {outbox}:index
+             WHERE finished_at >= :from AND finished_at < :before AND (status = 'dispatched' OR error_class = 'too-late'
                 OR (error_class = 'skipped' AND last_error = :cancelled AND available_at < :before)):only:and_lock
-             ORDER BY finished_at LIMIT :limit",
+             ORDER BY :order LIMIT :limit",
             "{delete outbox} FROM {with_ids outbox}",
         ),
         PurgeTarget::Resolved => (
             // A dead letter is kept as long as its replay, because its message id must stay taken.
             // PostgreSQL would turn NOT EXISTS into a join that reads the whole table.
-            "SELECT d.id FROM {outbox} AS d WHERE d.resolved_at < :before AND d.status = 'dead'
+            "SELECT d.id, d.resolved_at AS old_since FROM {outbox} AS d:index
+             WHERE d.resolved_at >= :from AND d.resolved_at < :before AND d.status = 'dead'
                AND (d.claims > 0 OR d.available_at < :before) AND (
                 SELECT{by_message r} r.id FROM {outbox} AS r
                  WHERE r.message_id = d.message_id AND r.event_type = d.event_type AND r.resolved_at IS NULL LIMIT 1) IS NULL:only:and_lock
-             ORDER BY d.resolved_at LIMIT :limit",
+             ORDER BY :order LIMIT :limit",
             "{delete outbox} FROM {with_ids outbox}",
         ),
         PurgeTarget::History => (
-            "SELECT a.id FROM {attempts} AS a WHERE a.failed_at < :before AND NOT EXISTS (
+            "SELECT a.id, a.failed_at AS old_since FROM {attempts} AS a
+             WHERE a.failed_at >= :from AND a.failed_at < :before AND NOT EXISTS (
                 SELECT 1 FROM {outbox} AS o
                  WHERE o.id = a.outbox_id
                    AND (o.finished_at IS NULL OR (o.status = 'dead' AND o.resolved_at IS NULL)))
@@ -55,7 +60,8 @@ fn old_rows(target: PurgeTarget) -> (&'static str, &'static str) {
             "{delete attempts} FROM {with_ids attempts}",
         ),
         PurgeTarget::Keys => (
-            "SELECT ordering_key FROM {keys} WHERE locked_at < :before:and_lock ORDER BY locked_at LIMIT :limit",
+            "SELECT ordering_key, locked_at AS old_since FROM {keys}
+             WHERE locked_at >= :from AND locked_at < :before:and_lock ORDER BY locked_at LIMIT :limit",
             "{delete keys} FROM {with_keys keys}",
         ),
     }
@@ -77,38 +83,81 @@ const LOCK: &str = "SELECT name FROM {control} WHERE kind = {kind lock} AND name
 
 const SIZES: &str = "SELECT o.id, o.payload_bytes FROM {outbox} AS o{by_id} WHERE o.id {ids} ORDER BY o.id";
 
+/// The rows of one table that a statement of a purge selects.
+#[derive(Clone, Copy)]
+enum Batch<'a> {
+    /// The oldest rows, from this time on.
+    From(DateTime<Utc>),
+    /// The rows that the archive has stored.
+    Archived(&'a [i64]),
+}
+
 /// Deletes old rows of the requested kind from each table that holds such rows, up to the request's limit.
-pub(in crate::store) async fn all(store: &SeaOrmStore, request: &Purge) -> Result<PurgeReport, StoreError> {
-    let Some(archive) = &store.archive else { return without_archive(store, request).await };
+pub(in crate::store) async fn all(
+    store: &SeaOrmStore,
+    request: &Purge,
+    cursor: &mut PurgeCursor,
+) -> Result<PurgeReport, StoreError> {
+    let Some(archive) = &store.archive else { return without_archive(store, request, cursor).await };
     if !Archive::covers(request.target) {
-        return with_time_limit(STORE_TIMEOUT, without_archive(store, request)).await;
+        return with_time_limit(STORE_TIMEOUT, without_archive(store, request, cursor)).await;
     }
-    let mut report = Box::pin(archive_and_purge(store, archive, request)).await?;
+    cursor.begin(request, with_time_limit(STORE_TIMEOUT, now(store)).await?);
+    let mut report = Box::pin(archive_and_purge(store, archive, request, cursor)).await?;
     if !report.busy
         && let Some(rest) = rest(request, report.rows)
     {
-        report.rows += Box::pin(archive_and_purge(&store.of(Table::Deliveries), archive, &rest)).await?.rows;
+        let deliveries = store.of(Table::Deliveries);
+        report.rows += Box::pin(archive_and_purge(&deliveries, archive, &rest, cursor)).await?.rows;
     }
     Ok(report)
 }
 
-async fn without_archive(store: &SeaOrmStore, request: &Purge) -> Result<PurgeReport, StoreError> {
-    let mut report = retried(|| purge(store, request, None)).await?;
+async fn now(store: &SeaOrmStore) -> Result<DateTime<Utc>, StoreError> {
+    clock(store, store.pinned).await.map_err(failed)
+}
+
+async fn without_archive(
+    store: &SeaOrmStore,
+    request: &Purge,
+    cursor: &mut PurgeCursor,
+) -> Result<PurgeReport, StoreError> {
+    cursor.begin(request, now(store).await?);
+    let mut report = purge_oldest(store, request, cursor).await?;
     if report.busy {
         return Ok(report);
     }
     if let Some(rest) = rest(request, report.rows) {
-        let deliveries = store.of(Table::Deliveries);
-        report.rows += retried(|| purge(&deliveries, &rest, None)).await?.rows;
+        report.rows += purge_oldest(&store.of(Table::Deliveries), &rest, cursor).await?.rows;
     }
     let rest = |rows| rest(request, rows).filter(|rest| rest.target == PurgeTarget::History);
     if let Some(rest) = rest(report.rows) {
-        report.rows += retried(|| async { effects::purge(store, &rest).await.map_err(failed) }).await?;
+        let from = cursor.position(PurgePart::Effects);
+        let times = retried(|| async { effects::purge(store, &rest, from).await.map_err(failed) }).await?;
+        cursor.advance(PurgePart::Effects, &times, rest.limit);
+        report.rows += times.len() as u64;
     }
     if store.keeps_records.load(Relaxed)
         && let Some(rest) = rest(report.rows)
     {
-        report.rows += retried(|| async { records::purge(store, &rest).await.map_err(failed) }).await?;
+        let from = cursor.position(PurgePart::Inbox);
+        let times = retried(|| async { records::purge(store, &rest, from).await.map_err(failed) }).await?;
+        cursor.advance(PurgePart::Inbox, &times, rest.limit);
+        report.rows += times.len() as u64;
+    }
+    Ok(report)
+}
+
+async fn purge_oldest(
+    store: &SeaOrmStore,
+    request: &Purge,
+    cursor: &mut PurgeCursor,
+) -> Result<PurgeReport, StoreError> {
+    let part = PurgePart::Of(store.names.table);
+    let batch = Batch::From(cursor.position(part));
+    let (report, times) = retried(|| purge(store, request, batch)).await?;
+    if !report.busy {
+        cursor.advance(part, &times, request.limit);
     }
     Ok(report)
 }
@@ -119,33 +168,40 @@ async fn archive_and_purge(
     store: &SeaOrmStore,
     archive: &Archive,
     request: &Purge,
+    cursor: &mut PurgeCursor,
 ) -> Result<PurgeReport, StoreError> {
+    let part = PurgePart::Of(store.names.table);
+    let params = params(store, request, Batch::From(cursor.position(part)), "");
     let find = async {
         archive::require(store).await?;
-        let sizes = old_sizes(store, request).await.map_err(failed)?;
+        let found = store.search(old_rows(request.target).0, &params).await.map_err(failed)?;
+        let sizes = sizes_of(store, &found).await.map_err(failed)?;
         let busy = waits_for_catch_up(store, &store.db, request).await.map_err(failed)?;
-        Ok((sizes, PurgeReport { rows: 0, busy }))
+        Ok((sizes, times_of(&found).map_err(failed)?, PurgeReport { rows: 0, busy }))
     };
-    let (sizes, mut report) = with_time_limit(STORE_TIMEOUT, find).await?;
+    let (sizes, times, mut report) = with_time_limit(STORE_TIMEOUT, find).await?;
     let mut left = &sizes[..];
     while !left.is_empty() && !report.busy {
         let ids = archive.next_part(left);
         let rows = with_time_limit(STORE_TIMEOUT, list::rows_with_contents(store, &ids)).await?;
         // If no rows are left, another purge has deleted them.
         if rows.is_empty() || archive.store(rows, canceller(store.dialect.backend)).await? {
-            let purged =
-                with_time_limit(STORE_TIMEOUT, retried(|| purge(store, request, Some(&ids)))).await?;
+            let delete = retried(|| purge(store, request, Batch::Archived(&ids)));
+            let (purged, _) = with_time_limit(STORE_TIMEOUT, delete).await?;
             report = PurgeReport { rows: report.rows + purged.rows, ..purged };
             left = &left[ids.len()..];
         }
     }
+    if !report.busy {
+        cursor.advance(part, &times, request.limit);
+    }
     Ok(report)
 }
 
-/// Returns the id and payload size of each row that a purge would delete.
-async fn old_sizes(store: &SeaOrmStore, purge: &Purge) -> Result<Vec<(i64, i32)>, DbErr> {
+/// Returns the id and payload size of each row that a purge has found.
+async fn sizes_of(store: &SeaOrmStore, found: &[QueryResult]) -> Result<Vec<(i64, i32)>, DbErr> {
     let mut sizes = Vec::new();
-    for ids in old_ids(store, purge).await?.chunks(1_000) {
+    for ids in first_column::<i64>(found)?.chunks(1_000) {
         let params = Params::default().with("ids", store.dialect.ids(ids.iter().copied()));
         for row in store.search(SIZES, &params).await? {
             sizes.push((row.try_get("", "id")?, row.try_get("", "payload_bytes")?));
@@ -163,48 +219,49 @@ async fn waits_for_catch_up(
     Ok(Archive::covers(purge.target) && store.names.table == Table::Outbox && jobs::any(store, db).await?)
 }
 
-fn params(store: &SeaOrmStore, purge: &Purge, only: Option<&[i64]>, and_lock: &'static str) -> Params {
-    let only = only.map_or(Param::Sql(""), |ids| {
-        Param::Each(
-            " AND id {ids}",
-            vec![Params::default().with("ids", store.dialect.ids(ids.iter().copied()))],
-        )
-    });
+fn params(store: &SeaOrmStore, purge: &Purge, batch: Batch<'_>, and_lock: &'static str) -> Params {
+    let (from, only, index, order) = match batch {
+        Batch::From(time) => (time, Param::Sql(""), "", "old_since"),
+        // In the order of their times, the search for these rows would read all old ones.
+        Batch::Archived(ids) => {
+            let ids = Params::default().with("ids", store.dialect.ids(ids.iter().copied()));
+            (DateTime::UNIX_EPOCH, Param::Each(" AND id {ids}", vec![ids]), "{by_id}", "id")
+        }
+    };
     Params::default()
+        .with("from", store.dialect.time(from))
         .with("before", store.earlier(purge.older_than))
         .with("limit", i64::from(purge.limit))
         .with("cancelled", CANCELLED)
         .with("only", only)
+        .with("index", Param::Sql(index))
+        .with("order", Param::Sql(order))
         .with("and_lock", Param::Sql(and_lock))
 }
 
-/// Returns the ids of the rows that a purge would delete.
-async fn old_ids(store: &SeaOrmStore, purge: &Purge) -> Result<Vec<i64>, DbErr> {
-    first_column(&store.search(old_rows(purge.target).0, &params(store, purge, None, "")).await?)
-}
-
-/// Deletes old rows of one table. If `archived` is set, it deletes only those rows, and waits for a concurrent purge,
-/// because giving up would archive the rows again.
+/// Deletes old rows of one table, and also returns their times. For archived rows it waits for a concurrent purge, because
+/// giving up would archive them again.
 async fn purge(
     store: &SeaOrmStore,
     purge: &Purge,
-    archived: Option<&[i64]>,
-) -> Result<PurgeReport, StoreError> {
+    batch: Batch<'_>,
+) -> Result<(PurgeReport, Vec<DateTime<Utc>>), StoreError> {
+    let is_archived = matches!(batch, Batch::Archived(_));
     let (find, delete) = old_rows(purge.target);
     let (and_lock, ending) = locks(purge.target);
-    let params = params(store, purge, archived, and_lock);
-    let purged: Result<Option<PurgeReport>, DbErr> = async {
+    let params = params(store, purge, batch, and_lock);
+    let purged: Result<Option<_>, DbErr> = async {
         let tx = store.begin().await?;
-        let lock = if archived.is_some() { jobs::LOCK_PURGES } else { LOCK };
+        let lock = if is_archived { jobs::LOCK_PURGES } else { LOCK };
         if tx.query_one_raw(store.statement(lock, &params)).await?.is_none()
             || waits_for_catch_up(store, &tx, purge).await?
         {
             tx.rollback().await?;
-            return Ok(Some(PurgeReport { rows: 0, busy: true }));
+            return Ok(Some((PurgeReport { rows: 0, busy: true }, Vec::new())));
         }
         // A transaction that skips locked rows waits for no other, so it can't deadlock.
         let found = store.scan_and_lock(&tx, &[find, ending].concat(), &params).await?;
-        let loses_events = !found.is_empty() && archived.is_none() && Archive::covers(purge.target);
+        let loses_events = !found.is_empty() && !is_archived && Archive::covers(purge.target);
         if loses_events && archive::is_required(store, &tx).await? {
             tx.rollback().await?;
             return Ok(None);
@@ -224,7 +281,7 @@ async fn purge(
             }
         }
         tx.commit().await?;
-        Ok(Some(PurgeReport { rows, busy: false }))
+        Ok(Some((PurgeReport { rows, busy: false }, times_of(&found)?)))
     }
     .await;
     purged.map_err(failed)?.ok_or_else(Archive::refusal)
@@ -245,6 +302,10 @@ fn first_column<T: TryGetable>(rows: &[QueryResult]) -> Result<Vec<T>, DbErr> {
     rows.iter().map(|row| row.try_get_by_index(0)).collect()
 }
 
+fn times_of(rows: &[QueryResult]) -> Result<Vec<DateTime<Utc>>, DbErr> {
+    rows.iter().map(|row| row.try_get("", "old_since")).collect()
+}
+
 impl SeaOrmStore {
     pub(crate) async fn count_purgeable(&self, purge: &Purge) -> Result<u64, StoreError> {
         let store = self.at(purge.now);
@@ -253,14 +314,14 @@ impl SeaOrmStore {
             found += store.of(Table::Deliveries).count_old(&rest).await?;
         }
         if let Some(rest) = rest(purge, found).filter(|rest| rest.target == PurgeTarget::History) {
-            found += effects::old(&store, &rest).await.map_err(failed)?.len() as u64;
+            found += effects::old(&store, &rest, DateTime::UNIX_EPOCH).await.map_err(failed)?.len() as u64;
         }
         Ok(found)
     }
 
     async fn count_old(&self, purge: &Purge) -> Result<u64, StoreError> {
         let (find, _) = old_rows(purge.target);
-        let params = params(self, purge, None, "");
+        let params = params(self, purge, Batch::From(DateTime::UNIX_EPOCH), "");
         let sql = format!("SELECT COUNT(*) AS n FROM ({find}) AS finished");
         let counted = self.db.query_one_raw(self.statement(&sql, &params)).await;
         let counted = counted.and_then(|row| row.map_or(Ok(0), |row| row.try_get::<i64>("", "n")));

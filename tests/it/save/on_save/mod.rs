@@ -6,6 +6,9 @@ mod bulk;
 /// Random programs with and without events.
 mod differential;
 
+/// Headers from columns, and from `set_header`.
+mod headers;
+
 /// Keys of all kinds.
 mod keys;
 

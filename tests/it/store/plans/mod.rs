@@ -67,8 +67,11 @@ async fn no_statement_scans_a_table_with_outdated_statistics(database: &TestData
     sent.retain(|sql| explained::has_large_table(sql));
     assert!(sent.len() > 60, "only {} statements were recorded", sent.len());
     // MariaDB rightly scans an empty history instead of looking up many ids in it.
-    let (lookups, sent): (Vec<_>, Vec<_>) =
-        sent.into_iter().partition(|sql| sql.contains("PARTITION BY outbox_id"));
+    let is_lookup = |sql: &String| {
+        sql.contains("PARTITION BY outbox_id")
+            || (sql.contains(IS_BATCH) && sql.contains("a.outbox_id = o.id"))
+    };
+    let (lookups, sent): (Vec<_>, Vec<_>) = sent.into_iter().partition(is_lookup);
     let mut scans = Scans::default();
     for analysed in Analysed::ALL {
         analysed.prepare(database).await;
@@ -113,10 +116,14 @@ async fn no_executed_plan_scans_a_table_with_outdated_statistics(database: &Test
     scans.assert_none();
 }
 
+/// Identifies the statement that looks up a batch of matches.
+const IS_BATCH: &str = "THEN 1 ELSE 0 END = 1";
+
 /// Parts of statements, each with a table or an index that the statement has to read from one end.
 const INTENDED_SCANS: &[(&str, &str)] = &[
     // Lists read a section of the table, or pages of all rows. `cost.rs` tests what they cost.
     ("SELECT o.id, o.message_id", ""),
+    ("AS candidate", ""),
     ("SELECT 1 AS one", ""),
     ("AS last_read", ""),
     // These count or group up to a limit.
@@ -128,6 +135,8 @@ const INTENDED_SCANS: &[(&str, &str)] = &[
     ("AS live UNION ALL", "outbox_unresolved"),
     // The start of a catch-up.
     ("AS firsts", "outbox_live"),
+    ("AS candidates", "outbox_live"),
+    ("AS candidates", "outbox_unresolved"),
     // The doctor reads the first rows.
     ("ORDER BY lease_token IS NULL", "outbox_live"),
     ("AS gone ON", "outbox_pkey"),
@@ -140,7 +149,9 @@ const INTENDED_SCANS: &[(&str, &str)] = &[
     ("SELECT DISTINCT outbox_id", ""),
     // The check of the columns reads no row.
     ("WHERE 1 = 0", ""),
-    // `Inspect::all_deliveries` is only for tests.
+    // The methods of `Inspect` are only for tests.
+    ("resolved_at FROM outbox ORDER BY id", ""),
+    ("ORDER BY COALESCE(lease_expires_at, available_at) LIMIT", ""),
     ("FROM outbox_deliveries ORDER BY id", ""),
 ];
 
@@ -155,7 +166,10 @@ impl Scans {
             let is_intended = |(part, scanned): &(&str, &str)| {
                 sql.contains(part) && step.starts_with(&format!("all of {scanned}"))
             };
-            if !INTENDED_SCANS.iter().any(is_intended) {
+            // A batch of matches has the columns of a list, but must be looked up by its ids.
+            if sql.contains(&format!("{IS_BATCH} ORDER BY o.id + 0"))
+                || !INTENDED_SCANS.iter().any(is_intended)
+            {
                 self.0.insert(format!("{sql:.200} | {step:.200} | {case}"));
             }
         }
@@ -310,7 +324,7 @@ async fn a_replay_reads_only_the_first_of_many_dead_letters(database: &TestDatab
     let statements = Statements::listen(&mut db);
     let plan = ReplayPlan::find(&SeaOrmStore::new(db.clone()), &ListFilter::default(), 999).await.unwrap();
     assert_eq!((plan.rows().len(), plan.is_complete()), (999, false));
-    let list = statements.take_filled().into_iter().find(|sql| sql.starts_with("SELECT o.id")).unwrap();
+    let list = statements.take_filled().into_iter().find(|sql| sql.contains("AS candidate")).unwrap();
     let tx = db.begin().await.unwrap();
     tx.execute_unprepared(SEARCH).await.unwrap();
     let pages = pages_of(&tx, &list).await;

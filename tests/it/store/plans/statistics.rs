@@ -67,7 +67,7 @@ impl Analysed {
 
 /// Deletes all rows. On PostgreSQL the tables keep their pages, so its planner still takes them for large.
 pub(in crate::store) async fn empty(database: &TestDatabase) {
-    let others = ["outbox_effects", "outbox_control WHERE kind NOT IN ('lock', 'version')"];
+    let others = ["outbox_effects", "outbox_inbox", "outbox_control WHERE kind NOT IN ('lock', 'version')"];
     for table in LARGE.into_iter().chain(others) {
         run(database, &format!("DELETE FROM {table}")).await;
     }

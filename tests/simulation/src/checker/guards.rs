@@ -1,20 +1,23 @@
-//! Checks that a handler with `Tx` commits once, and that only an operator repeats a call with `AtMostOnce`.
+//! Checks that a handler with `Tx` commits once, that only an operator repeats a call with `AtMostOnce`, and that a step
+//! has one effect.
 
 use super::{Broken, Violation};
 use crate::{
     history::{Entry, Process},
     scenario::{Guard, Handler, Outcome, Settings, Side},
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) struct Guards {
     settings: Settings,
-    /// How many catch-ups of a handler have begun, and how many have ended.
+    /// How many catch-ups of a handler that may repeat events have begun, and how many have ended.
     catch_ups: BTreeMap<(Side, Handler), (usize, usize)>,
     /// The last commit of each event.
     commits: BTreeMap<(Side, Handler, usize), Commit>,
     /// The calls with `AtMostOnce` that may have had their effect, and that no operator has replayed.
     calls: BTreeMap<(Side, Handler, usize), Process>,
+    /// The steps that have had their effect.
+    steps: BTreeSet<(Side, Handler, usize)>,
     /// The size of each handler's last call with an event in a process.
     sizes: BTreeMap<(Process, Handler, usize), usize>,
 }
@@ -28,21 +31,28 @@ struct Commit {
 
 impl Guards {
     pub(super) fn new(settings: Settings) -> Self {
-        let (catch_ups, commits, calls, sizes) = Default::default();
-        Self { settings, catch_ups, commits, calls, sizes }
+        let (catch_ups, commits, calls, steps, sizes) = Default::default();
+        Self { settings, catch_ups, commits, calls, steps, sizes }
     }
 
     pub(super) fn apply(&mut self, entry: &Entry) -> Result<(), Violation> {
+        if let Some(step @ (side, handler, event)) = entry.effect()
+            && self.settings.guard(handler) == Some(Guard::Step)
+            && !self.steps.insert(step)
+        {
+            let text = format!("{handler:?} of {side:?} repeats the effect of its step for event {event}");
+            return Err(Violation::new(Broken::NotOnce, text));
+        }
         match *entry {
             Entry::Called(process, handler, ref events) => {
                 return events.iter().try_for_each(|event| match self.settings.guard(handler) {
                     Some(Guard::Tx) => self.call_with_tx(process, handler, *event, events.len()),
                     Some(Guard::AtMostOnce) => self.call_once(process, handler, *event),
-                    None => Ok(()),
+                    Some(Guard::Step) | None => Ok(()),
                 });
             }
             Entry::Committed(process, handler, event) => return self.commit(process, handler, event),
-            // An ordinary error means that nothing has happened.
+            // These errors of a handler with `AtMostOnce` have `not_sent`.
             Entry::Returned(
                 process,
                 handler,
@@ -57,8 +67,10 @@ impl Guards {
             Entry::Replayed(ref row) if row.is_uncertain => self.calls.retain(|(side, handler, event), _| {
                 (*side, *event) != (row.side, row.event) || row.handler.is_some_and(|only| only != *handler)
             }),
-            Entry::RepeatBegins(side, handler) => self.catch_ups.entry((side, handler)).or_default().0 += 1,
-            Entry::RepeatEnds { side, handler, .. } => {
+            Entry::RepeatBegins { side, handler, may_repeat: true } => {
+                self.catch_ups.entry((side, handler)).or_default().0 += 1;
+            }
+            Entry::RepeatEnds { side, handler, may_repeat: true, .. } => {
                 self.catch_ups.entry((side, handler)).or_default().1 += 1;
             }
             _ => {}
@@ -92,6 +104,10 @@ impl Guards {
 
     fn commit(&mut self, process: Process, handler: Handler, event: usize) -> Result<(), Violation> {
         let side = process.program.side();
+        if self.settings.guard(handler) == Some(Guard::Step) {
+            let without_effect = || violation(process, handler, event, "gets a result without an effect for");
+            return self.steps.contains(&(side, handler, event)).then_some(()).ok_or_else(without_effect);
+        }
         if self.final_commit(side, handler, event).is_some() {
             return Err(violation(process, handler, event, "commits a second time for"));
         }

@@ -155,11 +155,8 @@ impl Ledger {
         let place = self.place(number);
         self.events[place].called.insert(handler);
         let [mut earlier, _] = self.neighbours(place);
-        // Between two steps of a catch-up, the deliveries that it has replaced are behind those that it hasn't reached.
-        let is_catching_up = self.repeating.values().any(|(other, _)| *other == handler);
         if let Some(Account { number: earlier, .. }) =
             earlier.find(|earlier| earlier.holds_up(handler) && !before.contains(&earlier.number))
-            && !is_catching_up
         {
             let text = format!("is called with event {number} before it got event {earlier}");
             return Err(self.violation(Broken::OutOfOrder, handler, &text));
@@ -185,17 +182,16 @@ impl Ledger {
         let is_in_turn = !account.repeated.contains(&handler) && !account.ended.contains(&handler);
         let is_first = account.effects.insert(handler, effect).is_none() && is_in_turn;
         let Some(key) = account.key().filter(|_| !account.passed.contains(&handler)) else { return Ok(()) };
-        // `AtMostOnce` keeps the later events from coming again. So does `Tx` if a build without this event has passed it.
-        let is_alone = match self.settings.guard(handler) {
-            Some(Guard::AtMostOnce) => true,
-            Some(Guard::Tx) => is_first,
-            None => false,
-        };
+        // `AtMostOnce` and `Step` keep the later events from coming again.
+        let guard = self.settings.guard(handler);
+        let is_alone = matches!(guard, Some(Guard::AtMostOnce | Guard::Step));
         let last = self.last.entry((handler, key)).or_default();
         *last = if is_alone { place.max(*last) } else { place };
         let [_, mut later] = self.neighbours(place);
-        // A build without this event has passed it rightly. If its mark is lost, a build with the event gets it after all.
-        let overtook = |effect: &Effect| effect.kinds[self.events[place].event.kind as usize];
+        // A build without this event has passed it rightly. If the marks are lost, nothing records that a handler without a guard
+        // had the later events, so a build with the event repeats them after it.
+        let overtook =
+            |effect: &Effect| guard.is_some() || effect.kinds[self.events[place].event.kind as usize];
         match later.find(|later| is_first && later.effects.get(&handler).is_some_and(overtook)) {
             Some(Account { number: later, .. }) => {
                 let text = format!("gets event {number} for the first time after event {later}");
@@ -239,11 +235,12 @@ impl Ledger {
         }
     }
 
-    /// The handler is owed these events again, unless it has got them since the command began. With `AtMostOnce`, it
-    /// is owed only those that it has never got.
-    pub(super) fn end_repeat(&mut self, began: usize, events: &[usize]) {
+    /// The handler is owed these events again, unless it has got them since the command began. With `AtMostOnce` or `Step`, or if the
+    /// operator hasn't asked for repeats, it is owed only those that it has never got.
+    pub(super) fn end_repeat(&mut self, began: usize, events: &[usize], may_repeat: bool) {
         let (handler, read) = self.repeating.remove(&began).expect("it has begun");
-        let repeats = self.settings.guard(handler) != Some(Guard::AtMostOnce);
+        let repeats =
+            may_repeat && !matches!(self.settings.guard(handler), Some(Guard::AtMostOnce | Guard::Step));
         for account in self.events.iter_mut().filter(|account| events.contains(&account.number)) {
             if read.contains(&account.number)
                 && !account.ended.contains(&handler)

@@ -13,7 +13,7 @@ pub(crate) use progress::Calm;
 
 use crate::{
     history::{Entry, OpenRow, Process},
-    scenario::{Build, Event, Guard, Handler, Kind, Outcome, RATE, Settings, Side},
+    scenario::{Build, Event, Handler, Kind, Outcome, RATE, Settings, Side},
 };
 use fairness::{Fairness, Trouble};
 use fencing::Fencing;
@@ -196,7 +196,7 @@ impl Checker {
                 }
             }
             Entry::Returned(process, handler, number, outcome)
-                if outcome.takes_effect() && self.settings.guard(handler) != Some(Guard::Tx) =>
+                if outcome.takes_effect() && !self.settings.ends_with_commit(handler) =>
             {
                 self.deliver(process, handler, number, outcome != Outcome::Uncertain)?;
             }
@@ -206,7 +206,7 @@ impl Checker {
                     self.fencing.call(process, handler, number, token)?;
                 }
             }
-            Entry::Outlived(process, handler, number, token) => {
+            Entry::Outlived(process, handler, number, token) if !self.settings.ends_with_commit(handler) => {
                 self.outlive(time, process, handler, number, token)?;
             }
             Entry::Committed(process, handler, number) => self.deliver(process, handler, number, true)?,
@@ -221,11 +221,14 @@ impl Checker {
                 self.ledger_of(process).expire(number, handler);
             }
             Entry::Retired(side, handler) => self.ledger(side).end(handler, Scope::All),
-            Entry::RepeatBegins(side, handler) => {
+            Entry::RepeatBegins { side, handler, .. } => {
                 self.ledgers[side as usize].begin_repeat(handler, self.read);
             }
-            Entry::RepeatEnds { side, began, ref events, .. } => self.ledger(side).end_repeat(began, events),
+            Entry::RepeatEnds { side, began, ref events, may_repeat, .. } => {
+                self.ledger(side).end_repeat(began, events, may_repeat);
+            }
             Entry::Returned(..)
+            | Entry::Outlived(..)
             | Entry::Replayed(_)
             | Entry::RetriedNow(..)
             | Entry::Claimed(..)

@@ -53,8 +53,9 @@ impl Reports {
             Entry::Returned(process, handler, event, outcome) => {
                 let guard = self.settings.guard(handler);
                 let is_batch = matches!(builds[&process].modes.get(&handler), Some(Mode::Batch(_)));
-                // With `AtMostOnce`, an error can be reported as an uncertain effect instead.
-                let is_counted = !is_batch && guard != Some(Guard::AtMostOnce);
+                // With `AtMostOnce` or `Step`, an error can be reported as an uncertain effect instead.
+                let is_counted = !is_batch && !matches!(guard, Some(Guard::AtMostOnce | Guard::Step));
+                let has_effect = outcome.takes_effect() && !self.settings.ends_with_commit(handler);
                 let is_error = matches!(
                     outcome,
                     Outcome::Transient | Outcome::Delayed(_) | Outcome::Terminal | Outcome::Unavailable
@@ -62,13 +63,13 @@ impl Reports {
                 let calls = self.of(process, handler, event);
                 calls.last_returned_at = time;
                 calls.errors += u64::from(is_error && is_counted);
-                calls.has_effect |= outcome.takes_effect() && guard != Some(Guard::Tx);
+                calls.has_effect |= has_effect;
             }
             Entry::Committed(process, handler, event) => self.of(process, handler, event).has_effect = true,
             Entry::Crashed(process) | Entry::Disturbed(process, ..) | Entry::Outlived(process, ..) => {
                 self.disturbed.insert(process.program.side());
             }
-            Entry::RepeatBegins(side, handler) | Entry::Retired(side, handler) => {
+            Entry::RepeatBegins { side, handler, .. } | Entry::Retired(side, handler) => {
                 self.restarted.insert((side, handler));
             }
             Entry::Shown(ref shown) => return self.check(time, shown, builds),
@@ -94,7 +95,8 @@ impl Reports {
         let is_complete =
             !self.disturbed.contains(&side) && !self.restarted.contains(&(side, handler)) && !may_be_purged;
         if (claims_success && !calls.has_effect)
-            || failed_calls > calls.begun
+            // An attempt of a step can also fail without a call.
+            || (failed_calls > calls.begun && self.settings.guard(handler) != Some(Guard::Step))
             || (claims_success && is_complete && failed_calls < calls.errors)
         {
             let text = format!(

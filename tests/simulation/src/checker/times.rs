@@ -41,7 +41,9 @@ impl Times {
             Entry::Replayed(ref row) if row.side == Side::Outbox => {
                 self.replayed.insert((row.handler, row.event));
             }
-            Entry::RepeatBegins(Side::Outbox, handler) => self.caught_up.entry(handler).or_default().0 += 1,
+            Entry::RepeatBegins { side: Side::Outbox, handler, .. } => {
+                self.caught_up.entry(handler).or_default().0 += 1;
+            }
             Entry::RepeatEnds { side: Side::Outbox, handler, .. } => {
                 self.caught_up
                     .entry(handler)

@@ -70,6 +70,16 @@ fn duplicate_states_are_refused() {
 }
 
 #[test]
+fn a_pattern_in_discover_only_is_an_error_that_asks_for_exact_ids() {
+    let (builder, line) = (Router::builder().discover_only(["router-tests.*"]), line!());
+    let text = format!(
+        "\"router-tests.*\" at {} is a pattern, but `discover_only`, `expect`, `max_running` and `timeout` take exact ids; name each handler",
+        here(line)
+    );
+    assert_eq!(errors(builder), [text]);
+}
+
+#[test]
 fn an_expected_handler_that_is_not_linked_is_an_error() {
     let ids = ["router-tests.report-ping", "search.index-order", "router-tests.accept-ping"];
     let (builder, line) = (Router::builder().expect(ids).discover(), line!());
@@ -247,5 +257,20 @@ async fn discover_only_replaces_the_default_of_running_all_handlers() {
     assert_eq!(
         ids(StartOptions::new().router(|router| router.discover_only([ACCEPT]).discover())).await,
         all
+    );
+}
+
+#[outbox_tests::test]
+async fn a_handler_that_discover_only_leaves_out_can_be_retired_and_its_event_ignored() {
+    let db = connect("sqlite::memory:", 1).await;
+    let staging = |router: RouterBuilder| router.ignore::<PingSent>().retired("router-tests.accept-ping");
+    let options = StartOptions::new().router(|router| staging(router.discover_only([])));
+    options.start(&db).await.unwrap().shutdown().await.unwrap();
+    let options =
+        StartOptions::new().router(|router| staging(router.discover_only(["router-tests.accept-ping"])));
+    let error = options.start(&db).await.unwrap_err().to_string();
+    assert!(
+        error.contains("accept-ping") && error.contains("is ignored") && !error.contains("report-ping"),
+        "{error}"
     );
 }

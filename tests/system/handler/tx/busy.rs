@@ -160,7 +160,10 @@ async fn an_error_of_the_commit_is_no_lost_lease() {
             FOR EACH ROW WHEN (NEW.order_id % 10 = 9) EXECUTE FUNCTION check_effect()";
     database.db.execute_unprepared(check).await.unwrap();
     assert_eq!(pass(&effects, count).await.dispatched, 90);
-    assert_eq!(database.count("outbox WHERE last_error LIKE '%\"count\"%'").await, 10);
+    assert_eq!(
+        database.count("outbox WHERE last_error LIKE '%invalid input syntax for type integer%'").await,
+        10
+    );
     database.drop().await;
 }
 

@@ -57,8 +57,8 @@ async fn a_copy_is_recognised_although_rows_are_deleted_at_once(database: &TestD
     let records = database.db.execute_unprepared(own).await.unwrap().rows_affected();
     let now = Some(chrono::Utc::now() + Duration::from_hours(1));
     let purge = Purge { target: PurgeTarget::History, older_than: Duration::ZERO, limit: 100, now };
-    assert_eq!((records, store.purge(&purge).await.unwrap().rows), (8, 8));
-    assert_eq!(database.count("outbox_inbox WHERE consumer = 'own'").await, 8);
+    assert_eq!((records, store.purge(&purge).await.unwrap().rows), (18, 18));
+    assert_eq!(database.count("outbox_inbox WHERE consumer = 'own'").await, 18);
 }
 
 #[outbox_tests::test]

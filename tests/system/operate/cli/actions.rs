@@ -221,7 +221,9 @@ async fn a_program_that_was_removed_is_forgotten(database: &TestDatabase) {
     run_program(subject.store(), "worker", "search.index").await;
     assert_eq!(subject.store().control(None).await.unwrap().away().count(), 1);
     outbox(database, &["forget", "wroker"]).await.failed(1, "did you mean \"worker\"?");
-    outbox(database, &["forget", "worker"]).await.success();
+    outbox(database, &["forget", "worker", "--yes"]).await.failed(1, "only worker has search.index;");
+    assert_eq!(subject.store().control(None).await.unwrap().subscribed().count(), 1);
+    outbox(database, &["forget", "worker", "--retire"]).await.success();
     assert_eq!(subject.store().control(None).await.unwrap().away().count(), 0);
     outbox(database, &["forget", "worker"]).await.failed(1, "no relay of a program \"worker\" has run");
 }

@@ -1,5 +1,10 @@
 //! Two events are dispatched, a counting handler is deployed, and a third event is stored.
 
+use axum::{
+    body::{Body, to_bytes},
+    http::Request,
+};
+use outbox_core::consume::{InboundStore, PositionChange};
 use outbox_seaorm::{HandlerError, RelayConfig, RelayHandle, StartOptions, Tx};
 use outbox_tests::{
     command::outbox,
@@ -10,14 +15,18 @@ use outbox_tests::{
     subject::{Sql, Subject},
     wait::until,
 };
+use outbox_web::{Console, Operator};
 use sea_orm::ConnectionTrait;
 use serde_json::json;
+use tower::ServiceExt;
 
 for_each_database! {
     a_catch_up_names_the_until_that_leaves_out_its_repeats,
     the_repeats_of_an_unnamed_program_are_unknown on [sqlite], // The database makes no difference.
     a_handler_that_is_paused_before_its_deploy_counts_each_event_once,
     a_paused_independent_handler_counts_each_event_once,
+    the_command_catches_up_only_the_events_that_had_no_handler on [sqlite], // The conformance suite has the others.
+    the_command_and_the_console_refuse_a_part_of_a_key_with_waiting_deliveries on [sqlite],
 }
 
 const CATCH_UP: [&str; 5] = ["catch-up", "--handler", "sales.count", "--since", "7d"];
@@ -62,22 +71,27 @@ async fn a_catch_up_names_the_until_that_leaves_out_its_repeats(database: &TestD
     let counted = catch_up(&["--dry-run", "--json"]).await.success().json();
     assert_eq!(json!([counted["count"], counted["repeats"], counted["until"]]), json!([3, 1, null]));
     let limit = counted["until_without_repeats"].as_str().unwrap();
-    let advice =
-        format!("1 of them finished after the handler was subscribed, so expect repeats; `--until {limit}`");
+    let advice = format!(
+        "1 of them finished after the handler was subscribed, or were in an earlier catch-up. `--until {limit}`"
+    );
     let text = catch_up(&["--dry-run"]).await.success().out;
     assert!(text.contains(&advice) && text.contains("suits a counter"), "{text}");
     catch_up(&[]).await.failed(1, &advice);
+    catch_up(&["--yes"]).await.failed(1, "add `--repeat`");
     catch_up(&["--until", "8d"]).await.failed(2, "--until is before --since");
     let text = catch_up(&["--yes", "--until", limit]).await.success().out;
     assert!(text.contains("gets 2 events") && text.contains("None of them"), "{text}");
+    assert!(text.contains("These keys have newer events"), "{text}");
     assert_counts_three(database, relay).await;
-    assert!(catch_up(&["--yes"]).await.success().out.contains(&advice));
+    catch_up(&["--yes", "--until", limit]).await.failed(1, "2 of them finished after");
+    assert_eq!(catch_up(&["--yes", "--repeat", "--json"]).await.success().json()["repeats"], 3);
 }
 
 async fn the_repeats_of_an_unnamed_program_are_unknown(database: &TestDatabase) {
     let relay = deploy(database, new_build().config(fast()), &[1]).await;
     let text = outbox(database, &[&CATCH_UP[..], &["--dry-run"]].concat()).await.success().out;
-    assert!(text.contains("For 1 of them, it isn't recorded when"), "{text}");
+    assert!(text.contains("For 1 of them, it isn't recorded whether"), "{text}");
+    outbox(database, &[&CATCH_UP[..], &["--yes"]].concat()).await.failed(1, "add `--repeat`");
     relay.shutdown().await.unwrap();
 }
 
@@ -98,4 +112,33 @@ async fn a_handler_that_is_paused_before_its_deploy_counts_each_event_once(datab
 
 async fn a_paused_independent_handler_counts_each_event_once(database: &TestDatabase) {
     assert_exact_catch_up(database, new_build().router(|router| router.independent("sales.*"))).await;
+}
+
+async fn the_command_catches_up_only_the_events_that_had_no_handler(database: &TestDatabase) {
+    let missed = [1, 2].map(|order| placed(order).with_ordering_key("shop").without_handler());
+    Sql::new(database).store().store_received("shop", &missed, &PositionChange::default()).await.unwrap();
+    let relay = deploy(database, new_build(), &[3]).await;
+    let arguments = [&CATCH_UP[..], &["--unhandled", "--yes", "--json"]].concat();
+    for (count, keys) in [(2, json!([missed[0].ordering_key])), (0, json!([]))] {
+        let report = outbox(database, &arguments).await.success().json();
+        assert_eq!(json!([report["count"], report["newer_keys"]]), json!([count, keys]));
+    }
+    assert_counts_three(database, relay).await;
+}
+
+async fn the_command_and_the_console_refuse_a_part_of_a_key_with_waiting_deliveries(database: &TestDatabase) {
+    Sql::new(database).append(&[placed(1).with_ordering_key("shop").with_header("tenant", "acme")]).await;
+    deploy(database, old_build(), &[]).await.shutdown().await.unwrap();
+    outbox(database, &["pause", "--handler", "sales.count"]).await.success();
+    let relay = deploy(database, new_build().router(|router| router.independent("sales.*")), &[2]).await;
+    relay.shutdown().await.unwrap();
+    let arguments = [&CATCH_UP[..], &["--header", "tenant=acme", "--repeat", "--yes"]].concat();
+    outbox(database, &arguments).await.failed(1, "has waiting deliveries");
+
+    let request = Request::get("/catch-up?handler=sales.count&header=tenant%3Dacme");
+    let request = request.extension(Operator::new("ann").may_act(true)).body(Body::empty()).unwrap();
+    let page = Console::new(Sql::new(database).store().clone()).into_router().oneshot(request).await.unwrap();
+    let page = String::from_utf8(to_bytes(page.into_body(), usize::MAX).await.unwrap().into()).unwrap();
+    assert!(page.contains("Nothing can be sent") && !page.contains("Send 1 event"), "{page}");
+    assert_eq!(database.count("outbox_deliveries").await, 1);
 }

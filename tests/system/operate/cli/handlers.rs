@@ -68,9 +68,9 @@ async fn retire_asks_before_it_deletes_the_deliveries_of_a_handler(database: &Te
 
 async fn forget_asks_before_it_deletes_deliveries_and_names_what_it_retires(database: &TestDatabase) {
     handed_over(database).await;
-    outbox(database, &["forget", "office"]).await.failed(1, "and deletes 3 deliveries");
+    outbox(database, &["forget", "office", "--retire"]).await.failed(1, "and deletes 3 deliveries");
     assert_eq!(database.count(FAX).await, 3);
-    let text = outbox(database, &["forget", "office", "--yes"]).await.success().out;
+    let text = outbox(database, &["forget", "office", "--retire", "--yes"]).await.success().out;
     assert!(text.ends_with("retired fax.send; deleted 3 deliveries\n"), "{text}");
     assert_eq!(database.count(FAX).await, 0);
 }
@@ -92,7 +92,11 @@ async fn catch_up_gives_past_events_to_one_handler(database: &TestDatabase) {
     const LEDGER: &str = "outbox_deliveries WHERE event_type LIKE '@ledger%'";
     handed_over(database).await;
     let catch_up = async |more: &[&str]| {
-        outbox(database, &[&["catch-up", "--handler", "ledger.book", "--since", "7d"], more].concat()).await
+        outbox(
+            database,
+            &[&["catch-up", "--handler", "ledger.book", "--since", "7d", "--repeat"], more].concat(),
+        )
+        .await
     };
     let text = catch_up(&["--dry-run"]).await.success().out;
     assert!(

@@ -9,6 +9,7 @@ mod headers;
 mod history;
 mod inspect;
 mod large_ids;
+mod many_rows;
 mod replay;
 mod rights;
 mod skip_hints;

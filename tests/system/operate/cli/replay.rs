@@ -43,6 +43,7 @@ async fn a_bulk_replay_never_happens_by_accident(database: &TestDatabase) {
         (&["replay"][..], 2, "nothing to replay"),
         (&["replay", "--yes"], 2, "nothing to replay"),
         (&["replay", "--limit", "5", "--yes"], 2, "nothing to replay"),
+        (&["replay", "1", "2", "--limit", "1"], 2, "cannot be used with"),
         (&["replay", "1", "--event", event, "--yes"], 2, "cannot be combined"),
         (&["replay", "1", "--all", "--yes"], 2, "cannot be combined"),
         (&["replay", "--all", "--event", event, "--yes"], 2, "cannot be combined"),

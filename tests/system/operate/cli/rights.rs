@@ -86,7 +86,7 @@ async fn an_operator_may_run_every_command(database: &TestDatabase) {
     let logins = Logins::create(database).await;
     let url = logins.url("operator");
     let again = [&["publish-again", "--yes"], &SINCE[..]].concat();
-    let catch_up = ["catch-up", "--handler", "mail.confirm-order", "--since", "1d", "--yes"];
+    let catch_up = ["catch-up", "--handler", "mail.confirm-order", "--since", "1d", "--repeat", "--yes"];
     for arguments in [
         &["replay", &ids[0]][..],
         &["process-again", &ids[1], "--yes"],

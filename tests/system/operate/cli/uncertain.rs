@@ -4,7 +4,8 @@ use axum::{
     body::{Body, to_bytes},
     http::Request,
 };
-use outbox_core::{AtMostOnce, HandlerError, Router};
+use futures_util::FutureExt;
+use outbox_core::{AtMostOnce, HandlerError, ResultExt, Router};
 use outbox_seaorm::SeaOrmStore;
 use outbox_tests::{
     command::outbox,
@@ -71,7 +72,7 @@ async fn deliver(database: &TestDatabase, rows: &[Row]) {
     let router = Router::builder()
         .on(HANDLERS[0], result(0))
         .on(HANDLERS[1], result(1))
-        .on(HANDLERS[2], move |order: OrderPlaced, _: AtMostOnce| charge(order));
+        .on(HANDLERS[2], move |order: OrderPlaced, _: AtMostOnce| charge(order).map(ResultExt::not_sent));
     Sql::new(database).append(&placed_many(rows.len().try_into().unwrap())).await;
     let relay = relay(database, "shop", router);
     pass_until(database, &relay, "outbox WHERE attempts > 0", rows.len().try_into().unwrap()).await;
@@ -175,8 +176,12 @@ async fn seeded_outcomes_and_filters_hide_no_uncertain_call(database: &TestDatab
         assert_rows(&rows_on(&get("events?").await), &rows, dead, &case);
         assert_rows(&rows_on(&get("skip?").await), &rows, dead, &case);
         assert_rows(&rows_on(&get("retry?state=retrying&").await), &rows, retrying, &case);
-        let title = format!("Replay {} dead letter", rows.iter().filter(|row| replayed(**row)).count());
-        assert!(get("replay?").await.contains(&title), "{case}");
+        let shown = get("replay?").await;
+        let title = match rows.iter().filter(|row| replayed(**row)).count() {
+            0 if shown.contains("name=\"uncertain\"") => "Only uncertain dead letters match".to_owned(),
+            count => format!("Replay {count} dead letter"),
+        };
+        assert!(shown.contains(&title), "{case}");
     }
 }
 

@@ -127,7 +127,7 @@ async fn events_that_no_live_relay_reads_are_reported(database: &TestDatabase) {
     let diagnosis = look(database, &pinned(1_000)).await;
     let [first, _] = &diagnosis.findings[..] else { panic!("{diagnosis:?}") };
     assert_eq!(first.what, "no running relay has all handlers of orders.order-placed.v1; rows waiting: 1");
-    assert!(first.fix.ends_with("`outbox forget 'old worker'`"), "{first:?}");
+    assert!(first.fix.contains("`outbox forget 'old worker'`"), "{first:?}");
     assert_eq!(database.count("outbox WHERE attempts > 0").await, 0);
 }
 

@@ -107,10 +107,9 @@ fn each_concept_has_one_name() {
 
 #[test]
 fn the_application_clock_is_read_in_few_places() {
-    let reads = |file: &File| {
-        code(&file.text)
-            .any(|(_, line)| line.contains(word!("Utc::" "now(")) || line.contains(word!("System" "Time")))
-    };
+    let clocks = [word!("Utc::" "now("), word!("wall_" "time("), word!("System" "Time")];
+    let reads =
+        |file: &File| code(&file.text).any(|(_, line)| clocks.iter().any(|clock| line.contains(clock)));
     let found: Vec<_> = sources().filter(|file| !file.path.contains("/testing/")).filter(reads).collect();
     let found: Vec<_> = found.into_iter().map(|file| file.path).collect();
     assert_eq!(
@@ -124,11 +123,16 @@ fn the_application_clock_is_read_in_few_places() {
             "brokers/outbox-webhooks/src/request.rs",
             // An operator's "two hours ago".
             "outbox-cli/src/values.rs",
+            "outbox-core/src/clock.rs",
             "outbox-core/src/consume/jump.rs",
+            "outbox-core/src/consume/receiver/retention.rs",
             "outbox-core/src/observe/mod.rs",
             "outbox-core/src/raise/envelope.rs",
             // When a call began, for an operator who looks for it at the provider.
-            "outbox-core/src/relay/once.rs",
+            "outbox-core/src/relay/once/mod.rs",
+            // How late an occurrence is stored by a pass at a given time.
+            "outbox-core/src/relay/upkeep/schedules.rs",
+            "outbox-core/src/test_clock.rs",
             // Compares it with the database's clock.
             "outbox-seaorm/src/doctor/server.rs",
             // The age of a message id, which has the time of this clock.

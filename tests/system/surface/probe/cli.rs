@@ -13,7 +13,7 @@ pub(super) const BESIDE_A_RELAY: &[&str] = &[
     "status",
     "doctor",
     "resume --handler probe.other",
-    "publish-again --publication probe.all --since 1d --by ann --dry-run",
+    "publish-again --publication probe.all --since 1d --until 0s --by ann --dry-run",
 ];
 
 /// Row 99 doesn't exist.
@@ -29,9 +29,9 @@ pub(super) const WITHOUT_A_RELAY: &[&str] = &[
     "list --limit 1",
     "show 2 --payload",
     "show 8",
-    "erase --aggregate probe/none --yes",
+    "erase --header probe=yes --yes",
     "retire probe.all --by ann --yes",
-    "forget probe",
+    "forget probe --retire",
     "purge --older-than 1d --dry-run",
     "purge --older-than 1d --yes",
     "backfill list",

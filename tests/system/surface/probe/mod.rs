@@ -8,7 +8,7 @@ use opentelemetry::metrics::MeterProvider;
 use opentelemetry_sdk::metrics::{InMemoryMetricExporter, SdkMeterProvider};
 use outbox_core::{HandlerError, OutboxEvent, Relay, Router, otel::Metrics};
 use outbox_core::{publish::Publication, testing::MemoryBroker};
-use outbox_seaorm::{SeaOrmStore, append};
+use outbox_seaorm::{EventMetadata, SeaOrmStore, append};
 use outbox_tests::{
     database::{Backend, TestDatabase},
     running::{Running, fast},
@@ -42,7 +42,9 @@ async fn handle(event: StepTaken) -> Result<(), HandlerError> {
 async fn fill(database: &TestDatabase, metrics: &Metrics) -> Running {
     let tx = database.db.begin().await.unwrap();
     for key in KEYS {
-        append(&tx, StepTaken { key: key.to_owned() }).await.unwrap();
+        let metadata =
+            EventMetadata::default().with_header("probe", if key == "retry" { "yes" } else { "no" });
+        metadata.scope(async { append(&tx, StepTaken { key: key.to_owned() }).await }).await.unwrap();
     }
     tx.commit().await.unwrap();
     let router = Router::builder().on("probe.handle", handle);

@@ -85,7 +85,7 @@ pub(super) async fn measure(url: &str, case: Case) -> Figures {
 
     let began = Instant::now();
     let relay = match scan {
-        Scan::Backfill => table::start_with_run(&db, options).await,
+        Scan::Backfill => table::start_with_run(&db, options, HANDLER).await,
         Scan::TransactionForEachRow => options.start(&db).await.expect("a relay"),
     };
     let run = async {

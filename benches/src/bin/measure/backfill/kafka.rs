@@ -82,7 +82,7 @@ async fn publish(url: &str, brokers: &str, topic: &Topic, rows: i32) -> f64 {
     let publication = Publication::new("bench.publish", kafka).events("bench.*").to(&*topic.name);
     let options = StartOptions::new().router(|router| router.publish(publication));
     migrate(&db).await.expect("the outbox's tables");
-    let (rate, relay) = topic.rate(rows, table::start_with_run(&db, options)).await;
+    let (rate, relay) = topic.rate(rows, table::start_with_run(&db, options, "bench.publish")).await;
     relay.shutdown().await.expect("a shutdown");
     db.close().await.expect("a closed pool");
     rate

@@ -61,9 +61,14 @@ fn account_events(change: Change<'_, account::Model>, events: &mut EventBuffer<a
 }
 
 /// Starts a run of the backfill, and then the relay. A running relay would notice the run only at its next poll.
-pub(super) async fn start_with_run(db: &DatabaseConnection, options: StartOptions) -> RelayHandle {
+pub(super) async fn start_with_run(
+    db: &DatabaseConnection,
+    options: StartOptions,
+    receiver: &str,
+) -> RelayHandle {
     let backfill =
-        Backfill::new("bench.accounts", |row: &account::Model, events| events.raise(AccountFound::of(row)));
+        Backfill::new("bench.accounts", |row: &account::Model, events| events.raise(AccountFound::of(row)))
+            .deliver_to([receiver]);
     backfill.start(db).await.expect("a run");
     options.backfill(backfill).start(db).await.expect("a relay")
 }

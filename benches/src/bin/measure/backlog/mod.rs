@@ -1,6 +1,5 @@
 //! A relay behind a backlog: what it delays, and what it costs.
 
-mod commands;
 mod delays;
 mod sizes;
 
@@ -30,7 +29,6 @@ pub(crate) async fn run(url: &str, size: Size) {
     println!("* {}", delays::killed_relay(&db, size).await);
     println!("* {}", sizes::large_events(&db, size).await);
     println!("* {}", sizes::large_backlog(&db, size).await);
-    println!("* {}", commands::commands(&db, url, size).await);
 }
 
 /// Stores rows in one transaction.

@@ -47,7 +47,7 @@ impl Subject {
 
     /// Whether it doesn't need PostgreSQL.
     pub(crate) fn runs_everywhere(&self) -> bool {
-        self.is_own() && !["raw", "notify"].contains(&&*self.start[1])
+        self.is_own() && (self.arguments[0] == "usual" || !["raw", "notify"].contains(&&*self.start[1]))
     }
 
     pub(crate) fn is_sustained(&self) -> bool {

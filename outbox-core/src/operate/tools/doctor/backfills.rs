@@ -1,4 +1,4 @@
-//! Finds backfills that have left out rows, are blocked, or have no process.
+//! Finds backfills that have left out or missed rows, are blocked, or have no process.
 
 use super::{Context, Finding, OutboxTools};
 use crate::{
@@ -22,6 +22,15 @@ pub(super) fn findings(cx: &Context<'_, impl OutboxTools>, run: &BackfillRun) ->
             format!("the backfill {name} is incomplete: {}", prose(rows)),
             "its handlers lack those rows; the log of the service has each key",
             format!("correct the rows or the function, and run `{start}`; or accept it with `{cancel}`"),
+        ));
+    }
+
+    if let Some(rows) = run.describe_unseen() {
+        findings.push(Finding::warning(
+            "backfill-unseen-rows",
+            format!("the backfill {name} may be incomplete: {rows}"),
+            "its handlers lack those rows, if they still exist",
+            format!("run `{start}`; or, if the rows were deleted, accept it with `{cancel}`"),
         ));
     }
 

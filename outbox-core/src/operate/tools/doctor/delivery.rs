@@ -19,6 +19,7 @@ const MAX_LISTED: usize = 20;
 
 pub(super) async fn check(cx: &Context<'_, impl OutboxTools>, diagnosis: &mut Diagnosis) {
     let mut uncertain = BTreeSet::new();
+    let mut is_counted = true;
     match cx.store.signals_at(Some(cx.at)).await {
         Ok(signals) => {
             let problems = DeliveryProblems::find(&signals, cx.options);
@@ -31,10 +32,11 @@ pub(super) async fn check(cx: &Context<'_, impl OutboxTools>, diagnosis: &mut Di
             diagnosis.add("expired leases", leases::expired(cx, &signals).await);
             let is_uncertain = |event: &&EventSignals| event.dead.contains_key(&ErrorClass::Uncertain);
             uncertain.extend(signals.events.iter().filter(is_uncertain).map(EventSignals::event_name));
+            is_counted = signals.blocked.is_complete;
         }
         Err(error) => diagnosis.add("rows that wait and dead letters", Err(error.into())),
     }
-    diagnosis.add("blocked ordering keys", blocked(cx, &uncertain).await);
+    diagnosis.add("blocked ordering keys", blocked(cx, &uncertain, is_counted).await);
     diagnosis.add("due times", stored_ahead(cx).await);
 }
 
@@ -127,7 +129,7 @@ fn unroutable(
         let (missing, fix) = if let Some((program, _)) = away {
             let forget = cx.store.command(&format!("forget {}", shell(program)));
             let fix = format!(
-                "start {}, which also handles it; if it was removed for good, and the programs that take over its handlers have started, run `{forget}`",
+                "start {}, which also handles it; if it was removed for good, and the programs that take over its handlers have started, run `{forget}`, with `--retire` if none does",
                 prose(program)
             );
             (format!("no running relay has all handlers of {name}"), fix)
@@ -294,11 +296,16 @@ async fn stored_ahead(cx: &Context<'_, impl OutboxTools>) -> CheckResult {
 }
 
 /// Reports blocked ordering keys, grouped so that one command fixes each group. `uncertain` names the events with dead
-/// letters of class `uncertain`, whose handler call may or may not have taken effect.
-async fn blocked(cx: &Context<'_, impl OutboxTools>, uncertain: &BTreeSet<EventName>) -> CheckResult {
+/// letters of class `uncertain`, whose handler call may or may not have taken effect. `is_counted` is false if the store's
+/// check of the keys stops at a limit.
+async fn blocked(
+    cx: &Context<'_, impl OutboxTools>,
+    uncertain: &BTreeSet<EventName>,
+    is_counted: bool,
+) -> CheckResult {
     let mut groups: BTreeMap<(bool, EventName), Vec<BlockedKey>> = BTreeMap::new();
     let keys = cx.store.blocked_keys_at(MAX_KEYS, Some(cx.at)).await?;
-    let is_complete = keys.len() < MAX_KEYS as usize;
+    let is_complete = is_counted && keys.len() < MAX_KEYS as usize;
     for key in keys {
         // Rows in backoff and replays unblock their keys without help. Other checks already report rows that block no
         // other row, and deliveries whose handler is missing.
@@ -345,10 +352,11 @@ fn blocked_group(
     Finding::error(
         "key-blocked",
         format!(
-            "{cause} of {event} block ordering keys since {}: {}{}; rows waiting: {waiting}",
+            "{cause} of {event} block ordering keys since {}: {}{}; rows waiting: {waiting}{}",
             keys.iter().map(|key| key.since).min().map(time).unwrap_or_default(),
             blocked.join(", "),
             if has_more { " and more" } else { "" },
+            if is_complete { "" } else { " or more" },
         ),
         "later events of these keys aren't delivered until the blocking rows are dispatched or skipped",
         fix,

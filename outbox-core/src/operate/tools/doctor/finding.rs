@@ -131,6 +131,8 @@ pub struct Diagnosis {
     pub at: DateTime<Utc>,
     /// Problems: errors first, and then those that hold up the most rows.
     pub findings: Vec<Finding>,
+    /// Optional improvements, which aren't problems.
+    pub suggestions: Vec<Finding>,
     /// Names of the checks that ran.
     pub checked: Vec<&'static str>,
     /// Checks that didn't run, for example because this login lacks privileges.
@@ -140,7 +142,7 @@ pub struct Diagnosis {
 impl Diagnosis {
     /// Creates an empty diagnosis. For stores.
     pub fn new(at: DateTime<Utc>) -> Self {
-        Self { at, findings: Vec::new(), checked: Vec::new(), skipped: Vec::new() }
+        Self { at, findings: Vec::new(), suggestions: Vec::new(), checked: Vec::new(), skipped: Vec::new() }
     }
 
     /// Records the findings of a check, or the reason why it didn't run. For stores.
@@ -150,6 +152,14 @@ impl Diagnosis {
                 self.checked.push(what);
                 self.findings.extend(findings);
             }
+            Err(CheckFailed(why)) => self.skipped.push(SkippedCheck { what, why }),
+        }
+    }
+
+    /// Records the results of a check for optional improvements, or the reason why it didn't run. For stores.
+    pub fn suggest(&mut self, what: &'static str, result: CheckResult) {
+        match result {
+            Ok(suggestions) => self.suggestions.extend(suggestions),
             Err(CheckFailed(why)) => self.skipped.push(SkippedCheck { what, why }),
         }
     }
@@ -193,6 +203,8 @@ pub struct DoctorOptions {
     /// Size in bytes below which the doctor ignores the index of live rows, free space in tables, SQLite's log, and the
     /// backlog of replication slots (PostgreSQL). Default 256 MiB.
     pub bytes: u64,
+    /// The number of rows from which the doctor offers an index of aggregates. Default 1,000,000.
+    pub large_table: u64,
     /// Replaces the database's clock in tests.
     #[doc(hidden)]
     pub now: Option<DateTime<Utc>>,
@@ -208,6 +220,7 @@ impl Default for DoctorOptions {
             clock_skew: Duration::from_secs(5),
             dead_versions: 200_000,
             bytes: 256 * 1024 * 1024,
+            large_table: 1_000_000,
             now: None,
         }
     }

@@ -15,12 +15,14 @@ mod received;
 mod relays;
 mod schedules;
 mod text;
+mod unhandled;
 
 pub use finding::{Diagnosis, DoctorOptions, Finding, Severity, SkippedCheck, Subject};
 pub use leases::ExpiredLease;
 pub use problems::{AffectedRows, DeliveryProblems, LateRows};
 pub use received::check_received;
-pub use text::{purge_behind, time};
+pub use text::{no_aggregate_index, purge_behind, time};
+pub use unhandled::UnhandledEvents;
 
 use super::OutboxTools;
 use crate::store::StoreError;
@@ -64,9 +66,10 @@ pub async fn check_delivery(cx: &Context<'_, impl OutboxTools>, diagnosis: &mut 
 }
 
 /// Reports catch-ups (jobs that deliver past events to one handler) that are stalled, or that wait for ordering keys
-/// which relays are handling.
+/// which relays are handling, and received events that need a catch-up.
 pub async fn check_catch_ups(cx: &Context<'_, impl OutboxTools>, diagnosis: &mut Diagnosis) {
     diagnosis.add("catch-ups", catch_ups::unfinished(cx).await);
+    diagnosis.add("events without a handler", unhandled::missed(cx).await);
 }
 
 /// Reports backfills that have left out rows, are blocked, or have no process.

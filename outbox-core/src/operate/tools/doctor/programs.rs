@@ -8,7 +8,7 @@ pub(super) fn stopped(cx: &Context<'_, impl OutboxTools>, control: &Control) -> 
     let matters = |(name, theirs): &(&String, &HandlerSets)| {
         let mut others = control.programs.iter().filter(|(other, _)| other != name);
         let is_split = others.all(|(_, ours)| !ids(theirs).is_subset(&ids(ours)))
-            && control.retired_with(name).is_empty();
+            && control.handlers_only_in(name).is_empty();
         control.relays.iter().any(|relay| is_split || can_wait_for(control, &relay.handlers, theirs))
     };
     let finding = |(name, _): (&String, _)| {

@@ -1,6 +1,6 @@
 //! Points from an outbox to the tables of its received events, which have ids of their own.
 
-use super::{CheckFailed, Context, Diagnosis, Finding, OutboxTools, delivery};
+use super::{CheckFailed, Context, Diagnosis, Finding, OutboxTools, delivery, unhandled};
 use std::collections::BTreeSet;
 
 /// Reports whether events in `received` aren't delivered, if a consumer has ever run there. For stores.
@@ -9,8 +9,10 @@ pub async fn check_received<S: OutboxTools>(cx: &Context<'_, S>, received: &S, d
     if !received.control(cx.options.now).await.is_ok_and(|control| !control.version.is_empty()) {
         return;
     }
+    let cx = Context { store: received, ..*cx };
+    diagnosis.add("received events without a handler", unhandled::missed(&cx).await);
     let mut theirs = Diagnosis::new(cx.at);
-    Box::pin(delivery::check(&Context { store: received, ..*cx }, &mut theirs)).await;
+    Box::pin(delivery::check(&cx, &mut theirs)).await;
     let codes = Vec::from_iter(theirs.findings.iter().map(|finding| finding.code).collect::<BTreeSet<_>>());
     let finding = Finding::warning(
         "received-events",

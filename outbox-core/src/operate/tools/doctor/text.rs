@@ -30,3 +30,13 @@ pub fn purge_behind(
         cx.store.command(&format!("purge --older-than {retention}")),
     )
 }
+
+/// Builds the suggestion to index the aggregates of a large outbox. `create` is the command that does so.
+pub fn no_aggregate_index(rows: u64, create: String) -> Finding {
+    Finding::warning(
+        "aggregate-index",
+        format!("the outbox has about {rows} rows, and no index of their aggregates"),
+        "each search for an aggregate and each erasure reads all rows; with the index, each event writes a little more",
+        create,
+    )
+}

@@ -1,7 +1,7 @@
 //! Deletes rows with their events.
 
 use super::rows::{
-    KEY_DIFFERS, by_primary_keys, check_snapshot, lock_latest, repeated_filter, rows_per_write,
+    KEY_DIFFERS, by_primary_keys, check_snapshot, lock_latest, repeated_filter, rows_per_write, write_rows,
 };
 use crate::save::{
     OutboxConnection, SaveError,
@@ -63,12 +63,12 @@ async fn delete<E: OnSaveEntity>(
     let mut deleted = Vec::new();
     let mut affected = 0;
     let delete = E::delete_many().filter(repeated_filter(tx, &condition));
-    for part in locked.chunks(rows_per_write::<E>(tx, &delete, locked.len())?) {
-        let result = delete.clone().filter(by_primary_keys::<E>(tx, part)).exec(tx).await?;
-        affected += result.rows_affected;
+    for part in locked.chunks(rows_per_write::<E>(tx, &delete, locked.len()).await?) {
+        let in_part = write_rows::<E>(tx, delete.clone(), part).await?;
+        affected += in_part;
         let mut kept = HashSet::new();
         // The filter, a trigger or a policy has kept rows, or a cascade within the table has already deleted them.
-        if result.rows_affected != part.len() as u64 {
+        if in_part != part.len() as u64 {
             kept = keys::<E>(tx, by_primary_keys::<E>(tx, part)).await?;
         }
         deleted.extend(part.iter().filter(|row| !kept.contains(&row.get_primary_key_value())).cloned());

@@ -6,13 +6,18 @@ use crate::{
         root::{begin_writing, lock_in_key_order},
         snapshot::despite_snapshot,
     },
-    sql::{Dialect, SCAN_WITHOUT_MATCH, any_of, in_values, upsert::Reach},
+    sql::{
+        Dialect, SCAN_WITHOUT_MATCH, any_of,
+        entity_table::EntityTable,
+        in_values,
+        upsert::{Reach, view_or_function},
+    },
 };
 use sea_orm::{
     ActiveModelTrait, ColumnTrait, ColumnType, Condition, ConnectionTrait, DbBackend, DbErr, EntityTrait,
     ExecResult, Iterable, ModelTrait, PrimaryKeyToColumn, PrimaryKeyTrait, QueryFilter, QuerySelect,
     QueryTrait, Value,
-    sea_query::{Expr, ValueTuple},
+    sea_query::{Expr, Order, OrderedStatement, ValueTuple},
 };
 
 /// Returns the maximum number of rows in one statement. SQLite accepts 32,766 values, and conditions that are 1,000
@@ -83,10 +88,10 @@ const MAX_KEY_VALUES: usize = 10_000;
 /// Returns how many of the `locked` rows each statement of an update or delete writes. `write` is that statement without
 /// their keys.
 ///
-/// A statement sees the changes of the earlier ones, so expressions that can read other rows get a single one if possible.
-pub(super) fn rows_per_write<E: OnSaveEntity>(
+/// A statement sees the changes of the earlier ones, so expressions that can read other rows get a single one.
+pub(super) async fn rows_per_write<E: OnSaveEntity>(
     tx: &impl ConnectionTrait,
-    write: &impl QueryTrait,
+    write: &(impl QueryTrait + Sync),
     locked: usize,
 ) -> Result<usize, DbErr> {
     let usual = rows_per_statement::<E>();
@@ -94,14 +99,44 @@ pub(super) fn rows_per_write<E: OnSaveEntity>(
         return Ok(usual);
     }
     let most = MAX_KEY_VALUES / E::PrimaryKey::iter().count();
-    match Reach::of(&write.build(tx.get_database_backend()), E::default().table_name()) {
-        Reach::Row => Ok(usual),
-        Reach::Table if locked > most => Err(DbErr::Custom(format!(
-            "a bulk write of {} with a subquery on its own table can change at most {most} rows, but {locked} match. Nothing was saved; run that query first and pass its result, or filter for fewer rows",
-            E::NAME
-        ))),
-        Reach::Table | Reach::Unknown => Ok(most),
+    let reader = match Reach::of(&write.build(tx.get_database_backend()), E::default().table_name()) {
+        Reach::Row => return Ok(usual),
+        _ if locked <= most => return Ok(most),
+        Reach::Table => "a subquery on its own table".to_owned(),
+        Reach::Unknown { names, qualifiers } => match view_or_function(tx, &names, &qualifiers).await? {
+            Some(name) => format!("the view or function {name}, which may read its table,"),
+            None => return Ok(most),
+        },
+    };
+    Err(DbErr::Custom(format!(
+        "a bulk write of {} with {reader} can change at most {most} rows, but {locked} match. Nothing was saved; run that query first and pass its result, or filter for fewer rows",
+        E::NAME
+    )))
+}
+
+/// Runs an update or delete for these locked rows, and returns how many it has affected.
+pub(super) async fn write_rows<E: EntityTrait>(
+    tx: &impl ConnectionTrait,
+    write: impl QueryFilter + QueryTrait<QueryStatement: OrderedStatement>,
+    rows: &[E::Model],
+) -> Result<u64, DbErr> {
+    let backend = tx.get_database_backend();
+    let mut write = write.filter(by_primary_keys::<E>(tx, rows));
+    let mut limit = String::new();
+    // For thousands of keys, MySQL would scan and lock the whole table. Unlike an index hint, this also steers a DELETE.
+    // On a view with a join, MySQL rejects the order, and MariaDB computes all values from one row.
+    if backend == DbBackend::MySql
+        && rows.len() > rows_per_statement::<E>()
+        && !EntityTable::of::<E>().is_view_on_mysql(tx).await?
+    {
+        for key in E::PrimaryKey::iter() {
+            QueryTrait::query(&mut write).order_by(key.into_column(), Order::Asc);
+        }
+        limit = format!(" LIMIT {}", rows.len());
     }
+    let mut statement = write.build(backend);
+    statement.sql.push_str(&limit);
+    Ok(tx.execute_raw(statement).await?.rows_affected())
 }
 
 /// The error for an operation that writes a column of the primary key, or the version.

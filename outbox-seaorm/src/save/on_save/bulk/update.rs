@@ -2,7 +2,7 @@
 
 use super::rows::{
     KEY_DIFFERS, by_primary_keys, check_snapshot, lock_latest, repeated_filter, reserved_column,
-    rows_per_statement, rows_per_write,
+    rows_per_statement, rows_per_write, write_rows,
 };
 use crate::save::{
     OutboxConnection, Raising, SaveError,
@@ -64,8 +64,8 @@ impl<E: OnSaveEntity> UpdateWithEvents<E> {
     /// # Errors
     ///
     /// If the update writes the primary key or the version column, the database fails, or an event can't be stored.
-    /// Also if it has a subquery on its own table and matches more than 10,000 rows, or fewer with a composite key.
-    /// Then nothing is updated.
+    /// Also if it matches more than 10,000 rows, or fewer with a composite key, and uses a subquery on its own table, a view or
+    /// a function of yours. Then nothing is updated.
     pub async fn exec<C: OutboxConnection>(self, db: &C) -> Result<Vec<E::Model>, DbErr> {
         let Self { mut update, condition } = self;
         let version = version_column::<Raising<E>>()?;
@@ -94,8 +94,8 @@ async fn write<E: OnSaveEntity>(
     check_snapshot(tx, update.clone().filter(condition.clone())).await?;
     let update = update.filter(repeated_filter(tx, &condition));
     let mut affected = 0;
-    for part in before.chunks(rows_per_write::<E>(tx, &update, before.len())?) {
-        affected += update.clone().filter(by_primary_keys::<E>(tx, part)).exec(tx).await?.rows_affected;
+    for part in before.chunks(rows_per_write::<E>(tx, &update, before.len()).await?) {
+        affected += write_rows::<E>(tx, update.clone(), part).await?;
     }
     let mut after = Vec::with_capacity(before.len());
     for part in before.chunks(rows_per_statement::<E>()) {

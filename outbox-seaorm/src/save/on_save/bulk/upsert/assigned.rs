@@ -95,16 +95,14 @@ impl<E: OnSaveEntity> Search<'_, E> {
         let mut lenders = E::find().filter(self.candidates.clone()).limit(2).all(tx).await?;
         let differs = |column: &&TableColumn| {
             let value = || Expr::col(column.name.clone());
-            value().ne(E::find()
-                .select_only()
-                .expr(value())
-                .filter(by_primary_keys::<E>(tx, &lenders))
-                .into_query())
+            let lent = E::find().select_only().expr(value()).filter(by_primary_keys::<E>(tx, &lenders));
+            value().ne(lent.into_query()).or(value().is_null())
         };
-        // Other columns, such as the time of a deletion, often have one value, and the query would scan the table.
-        let required = self.assigned.iter().filter(|column| column.is_required);
+        // Other columns of formulas, such as the time of a deletion, often have one value, and the query would scan the table.
+        let tenants =
+            self.assigned.iter().filter(|column| column.is_required || self.target.is_part(&column.name));
         if lenders.len() == 1
-            && let Some(is_other) = required.map(differs).reduce(ExprTrait::or)
+            && let Some(is_other) = tenants.map(differs).reduce(ExprTrait::or)
         {
             lenders.extend(E::find().filter(is_other).one(tx).await?);
         }

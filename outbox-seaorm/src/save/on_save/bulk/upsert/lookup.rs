@@ -133,8 +133,8 @@ async fn lock_stand_ins<E: OnSaveEntity>(
     target: &Target<E>,
     models: &[&E::ActiveModel],
 ) -> Result<(), DbErr> {
-    // The outbox's tables may not exist.
-    if scope::is_without_events() || scope::is_capturing() {
+    // An import needs the keys only against duplicates, which an index prevents.
+    if (scope::is_without_events() && target.has_index()) || scope::is_capturing() {
         return Ok(());
     }
     // A short hash keeps the values, which may be personal data, out of the outbox's tables.
@@ -153,7 +153,7 @@ async fn lock_stand_ins<E: OnSaveEntity>(
         }
         Ok(())
     };
-    lock.await.map_err(|error| SaveError::of_outbox(error).into())
+    savepoint::if_outbox_exists(tx, lock).await.map_err(|error| SaveError::of_outbox(error).into())
 }
 
 /// Gives locked keys a new row version on PostgreSQL. A transaction whose snapshot misses the rows of this call then gets a

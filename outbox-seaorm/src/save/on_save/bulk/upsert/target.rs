@@ -143,6 +143,13 @@ impl<E: OnSaveEntity> Target<E> {
         self.chosen.iter().map(|&index| &self.catalogue.indexes[index])
     }
 
+    /// Whether a chosen index has this column as it is, and not only in a formula or a condition.
+    pub(super) fn is_part(&self, name: &str) -> bool {
+        let mut parts =
+            self.indexes().flat_map(|index| &index.parts).filter_map(|part| part.formula.column());
+        parts.any(|part| self.is_same_name(part, name))
+    }
+
     /// Whether any index has a bearing on the named columns.
     pub(super) fn has_index(&self) -> bool {
         self.fit.is_some()

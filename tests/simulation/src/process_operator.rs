@@ -1,0 +1,65 @@
+//! The operations of an operator on the store of one process. They have no faults.
+
+use crate::{
+    database::Database,
+    faulty_store::FaultyStore,
+    tables::{Answer, Now, Operated},
+};
+use async_trait::async_trait;
+use outbox_core::{
+    MessageId, OutboxOperator, RowId,
+    operate::{BlockedKey, Erase, ListPage, ListRequest, Pause, Repair, RowDetails, Signals},
+};
+
+/// `StartOptions` needs it for monitors, which no seed runs.
+#[async_trait]
+impl<D: Database> OutboxOperator for FaultyStore<D> {
+    async fn repair_batch(
+        &self,
+        repair: Repair<'_>,
+        ids: &[RowId],
+        now: Now,
+    ) -> Answer<Vec<Operated<RowId>>> {
+        self.tables.repair_batch(repair, ids, now).await
+    }
+
+    async fn process_again(&self, id: RowId, by: &str, reason: Option<&str>) -> Operated<RowId> {
+        self.tables.process_again(id, by, reason).await
+    }
+
+    async fn erase_messages(&self, request: &Erase<'_>, messages: &[MessageId]) -> Answer<u64> {
+        self.tables.erase_messages(request, messages).await
+    }
+
+    async fn received_events(&self) -> Answer<Option<Box<dyn OutboxOperator>>> {
+        self.tables.received_events().await
+    }
+
+    async fn release_at(&self, id: RowId, now: Now) -> Operated<()> {
+        self.tables.release_at(id, now).await
+    }
+
+    async fn blocked_keys_at(&self, limit: u32, now: Now) -> Answer<Vec<BlockedKey>> {
+        self.tables.blocked_keys_at(limit, now).await
+    }
+
+    async fn signals_at(&self, now: Now) -> Answer<Signals> {
+        self.tables.signals_at(now).await
+    }
+
+    async fn list(&self, request: &ListRequest<'_>) -> Answer<ListPage> {
+        self.tables.list(request).await
+    }
+
+    async fn show(&self, id: RowId, contents: bool) -> Operated<RowDetails> {
+        self.tables.show(id, contents).await
+    }
+
+    async fn pause(&self, pause: &Pause, by: &str, reason: Option<&str>) -> Operated<()> {
+        self.tables.pause(pause, by, reason).await
+    }
+
+    async fn resume(&self, pause: &Pause) -> Operated<bool> {
+        self.tables.resume(pause).await
+    }
+}
