@@ -109,7 +109,7 @@ impl StartOptions {
         // Boxed, because it would make the future of each `main` large.
         Box::pin(self.startup.origin().scope(async move {
             let assembled = self.prepare(&store).await?;
-            Ok(assembled.check_archive(MongoStore::requires_archive).await.spawn().await?)
+            Ok(assembled.require_archive(MongoStore::require_archive).await.spawn().await?)
         }))
     }
 

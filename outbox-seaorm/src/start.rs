@@ -182,7 +182,7 @@ impl StartOptions {
         // Boxed, because it would make the future of each `main` large.
         Box::pin(self.startup.origin().scope(async move {
             let assembled = self.prepare(&db, Preparation::Run).await?;
-            Ok(assembled.check_archive(SeaOrmStore::requires_archive).await.spawn().await?)
+            Ok(assembled.require_archive(SeaOrmStore::require_archive).await.spawn().await?)
         }))
     }
 

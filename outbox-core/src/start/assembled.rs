@@ -51,18 +51,19 @@ impl<S: OutboxStore + OutboxOperator> Assembled<S> {
         }
     }
 
-    /// Warns if this process has an archive but no relay, and no relay has stored that purges need one. Storing that here would
-    /// stop the purges of relays without an archive.
-    pub async fn check_archive(self, is_required: impl AsyncFnOnce(&S) -> Result<bool, StoreError>) -> Self {
+    /// Stores that purges need an archive, if this process has one but runs no relay, which would store it. A relay without the
+    /// archive then deletes no event. A failure doesn't stop the start, because a login that only saves may not store this.
+    pub async fn require_archive(self, require: impl AsyncFnOnce(&S) -> Result<(), StoreError>) -> Self {
         let store = self.relay.store();
         if store.has_archive()
             && !self.runs_relay
-            && matches!(with_time_limit(LOCK_TIMEOUT, is_required(store)).await, Ok(false))
+            && let Err(error) = with_time_limit(LOCK_TIMEOUT, require(store)).await
         {
             log!(
                 warn,
-                "this process has an archive, but runs no relay for the service's own events, and no relay with an archive has \
-                 started yet; the process with the relay needs `.archive`, or it purges events without archiving them"
+                %error,
+                "this process has an archive, but couldn't store that purges need one; the process with the relay needs \
+                 `.archive`, or it purges events without archiving them"
             );
         }
         self

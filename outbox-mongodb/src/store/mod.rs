@@ -169,8 +169,9 @@ impl MongoStore {
         save::run(&self.outbox(), work).await
     }
 
-    pub(crate) async fn requires_archive(&self) -> Result<bool> {
-        purge::needs_archive(&self.db).await
+    /// Writes only if the record is missing, because the login may be allowed only to read it.
+    pub(crate) async fn require_archive(&self) -> Result<()> {
+        if purge::needs_archive(&self.db).await? { Ok(()) } else { purge::require_archive(&self.db).await }
     }
 
     pub(crate) fn db(&self) -> &Db {

@@ -13,6 +13,7 @@ use sea_orm::{ConnectOptions, Database, DatabaseConnection, TransactionTrait};
 
 for_each_database! {
     each_role_can_run_all_checks on [postgres, mysql], // SQLite has no logins.
+    a_login_that_only_saves_starts_with_an_archive on [postgres, mysql],
     each_table_needs_transactions_and_a_log on [postgres, mysql], // SQLite has one kind of table.
     all_risks_are_listed_together on [postgres], // The others are PostgreSQL's own.
     risks_are_found_behind_a_pooler on [postgres],
@@ -49,6 +50,21 @@ async fn each_role_can_run_all_checks(database: &TestDatabase) {
         db.close().await.unwrap();
     }
     assert!(!log.text().contains("for risks"), "{}", log.text());
+    logins.drop().await;
+}
+
+async fn a_login_that_only_saves_starts_with_an_archive(database: &TestDatabase) {
+    let (logins, log) = (Logins::create(database).await, Log::of_all_threads());
+    let db = logins.connect("viewer").await;
+    let warns = async |options: StartOptions, db| {
+        log.clear();
+        assert_eq!(risks(options.archive(async |_| Ok::<_, String>(())), db).await, [""; 0]);
+        log.text().contains("the process with the relay needs `.archive`")
+    };
+    assert!(warns(producer(), &db).await);
+    assert!(!warns(worker(), &database.db).await);
+    assert!(!warns(producer(), &db).await);
+    db.close().await.unwrap();
     logins.drop().await;
 }
 

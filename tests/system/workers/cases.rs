@@ -46,7 +46,7 @@ macro_rules! with_cases {
             a_received_dead_letter_names_its_tables,
             a_web_process_migrates_the_tables_of_its_consumer,
             the_archive_of_the_options_gets_events_before_their_purge,
-            an_archive_that_no_relay_has_is_logged,
+            an_archive_that_no_relay_has_stops_purges,
         }
     };
 }
@@ -446,20 +446,21 @@ pub(super) async fn the_archive_of_the_options_gets_events_before_their_purge(si
     assert_eq!(archived.recv().await, Some(3));
 }
 
-pub(super) async fn an_archive_that_no_relay_has_is_logged(site: &Site) {
-    let (log, broker) = (Log::of_all_threads(), broker_with(&[placed(1)]).await);
-    let archived = || Calls::default().build(&[MAIL]).archive(async |_| Ok::<_, String>(()));
-    let consumer = || archived().consume(broker.subscribe("shop", "orders"), [MAIL]);
-    let is_logged = async |options| {
-        log.clear();
+pub(super) async fn an_archive_that_no_relay_has_stops_purges(site: &Site) {
+    let (calls, broker) = (Calls::default(), broker_with(&[]).await);
+    let relay = start(site, calls.build(&[MAIL])).await;
+    save(site, &placed_many(3)).await;
+    calls.until(MAIL, 3).await;
+    stop([relay]).await;
+    let archived = || calls.build(&[MAIL]).archive(async |_| Ok::<_, String>(()));
+    for options in
+        [archived().without_relay(), archived().consume(broker.subscribe("shop", "orders"), [MAIL])]
+    {
         stop([start(site, options).await]).await;
-        log.text().contains("the process with the relay needs `.archive`")
-    };
-    assert!(is_logged(archived().without_relay()).await && is_logged(consumer()).await);
-    assert!(!is_logged(Calls::default().build(&[MAIL]).without_relay()).await);
-    assert_eq!(warnings(site, archived().without_relay()).await, "");
-    own(site).purge(&PURGE).await.expect("no requirement is stored");
-    for options in [archived(), archived().without_relay(), consumer()] {
-        assert!(!is_logged(options).await);
+        assert_names(&own(site).purge(&PURGE).await.unwrap_err().to_string(), &["archived first"]);
+        own(site).end_archive().await.unwrap();
     }
+    stop([start(site, calls.build(&[MAIL]).without_relay()).await]).await;
+    assert_eq!(warnings(site, archived().without_relay()).await, "");
+    assert_eq!(own(site).purge(&PURGE).await.unwrap().rows, 3);
 }

@@ -17,9 +17,11 @@ const IS_REQUIRED: &str = "SELECT name FROM {control} WHERE kind = {kind archive
 const END: &str = "DELETE FROM {control} WHERE kind = {kind archive} AND name = 'required'";
 
 impl SeaOrmStore {
-    /// Returns whether a store with an archive has recorded that purges need one.
-    pub(crate) async fn requires_archive(&self) -> Result<bool, StoreError> {
-        is_required(self, &self.db).await.map_err(|error| store_error("check the archive", error))
+    /// As [`require`], but writes only if the record is missing, because the login may be allowed only to read it.
+    pub(crate) async fn require_archive(&self) -> Result<(), StoreError> {
+        let is_recorded =
+            is_required(self, &self.db).await.map_err(|error| store_error("check the archive", error))?;
+        if is_recorded { Ok(()) } else { require(self).await }
     }
 }
 
