@@ -166,12 +166,13 @@ find_servers() {
 # For the TLS of Kafka's client, for the clients in tests/brokers/clients, for servers/npm.sh, for `ready`, and for the test of a backup.
 install_tools() {
   local packages=()
+  # That of Debian is too old.
+  has_python || use_conda python "$python_version" || :
   if [ "$(id -u)" != 0 ] || ! command -v apt-get >/dev/null; then
     install_tools_from_conda
     return
   fi
   { pkg-config --exists openssl && command -v openssl; } >/dev/null 2>&1 || packages+=(libssl-dev openssl pkg-config)
-  has_python || packages+=(python3-dev python3-venv)
   command -v curl >/dev/null || packages+=(ca-certificates curl)
   command -v sqlite3 >/dev/null || packages+=(sqlite3)
   command -v ps >/dev/null || packages+=(procps)
@@ -183,7 +184,6 @@ install_tools() {
 # If one stays missing, the few tests that need it fail and name it.
 install_tools_from_conda() {
   command -v openssl >/dev/null || use_conda openssl 3 || :
-  has_python || use_conda python 3.12 || :
   command -v curl >/dev/null || use_conda curl 8 || :
   command -v sqlite3 >/dev/null || use_conda sqlite 3 || :
 }

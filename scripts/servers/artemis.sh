@@ -3,14 +3,14 @@
 # Apache Artemis, a broker of AMQP 1.0. It has no package in Debian; artemis.xml lists the server's jars.
 
 . "$here/servers/java.sh"
-artemis_version=2.57.0
+artemis_version=2.58.0
 artemis_jars=$java_cache/artemis-$artemis_version
 
 artemis_title() { echo 'Apache Artemis'; }
 artemis_usual_port() { echo 5672; }
 artemis_image() { echo "${OUTBOX_TEST_ARTEMIS_IMAGE:-apache/artemis:$artemis_version}"; }
 artemis_packages() { echo default-jre-headless maven; }
-artemis_conda() { echo java 21; }
+artemis_conda() { echo java 25; }
 artemis_needs() { echo 'Java 17 with Maven'; }
 artemis_is_installed() { has_java_17 && { [ -d "$artemis_jars" ] || command -v mvn >/dev/null; }; }
 artemis_url() { echo "amqp://outbox:$password@127.0.0.1:$port"; }

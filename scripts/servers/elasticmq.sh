@@ -9,7 +9,7 @@ elasticmq_title() { echo ElasticMQ; }
 elasticmq_usual_port() { echo 9324; }
 elasticmq_image() { echo "${OUTBOX_TEST_ELASTICMQ_IMAGE:-softwaremill/elasticmq:$elasticmq_version}"; }
 elasticmq_packages() { echo default-jre-headless maven; }
-elasticmq_conda() { echo java 21; }
+elasticmq_conda() { echo java 25; }
 elasticmq_needs() { echo 'Java 17 with Maven'; }
 elasticmq_is_installed() { has_java_17 && { [ -d "$elasticmq_jars" ] || command -v mvn >/dev/null; }; }
 elasticmq_url() { echo "http://127.0.0.1:$port"; }

@@ -2,7 +2,7 @@
 # Functions for servers in Java. Maven downloads their jars once, and they are kept for the next run.
 
 kafka_version=4.4.0
-debezium_version=3.7.1
+debezium_version=3.8.0
 if [ "$(id -u)" = 0 ]; then java_cache=/var/cache/outbox-tests; else java_cache=${XDG_CACHE_HOME:-$HOME/.cache}/outbox-tests; fi
 
 has_java_17() {

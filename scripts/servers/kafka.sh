@@ -8,7 +8,7 @@ kafka_title() { echo 'Apache Kafka'; }
 kafka_usual_port() { echo 9092; }
 kafka_image() { echo "${OUTBOX_TEST_KAFKA_IMAGE:-apache/kafka:$kafka_version}"; }
 kafka_packages() { echo default-jre-headless maven; }
-kafka_conda() { echo java 21; }
+kafka_conda() { echo java 25; }
 kafka_needs() { echo 'Java 17 with Maven'; }
 kafka_is_installed() { has_java_17 && { [ -d "$kafka_jars" ] || command -v mvn >/dev/null; }; }
 kafka_url() { echo "127.0.0.1:$port"; }

@@ -5,9 +5,8 @@
 moto_title() { echo moto; }
 moto_usual_port() { echo 5000; }
 moto_image() { echo "${OUTBOX_TEST_MOTO_IMAGE:-motoserver/moto:latest}"; }
-moto_packages() { echo python3-dev python3-venv; }
-moto_conda() { echo python 3.12; }
-moto_needs() { echo 'Python with venv and its headers'; }
+moto_conda() { echo python "$python_version"; }
+moto_needs() { echo "Python $python_version with venv and its headers"; }
 moto_is_installed() { has_python; }
 moto_url() { echo "http://127.0.0.1:$port"; }
 moto_is_ready() { replies 'GET /moto-api/ HTTP/1.1\r\nhost: 127.0.0.1\r\n\r\n'; }

@@ -4,8 +4,8 @@ set -euo pipefail
 
 case $1 in
   axe)
-    package=axe-core version=4.14.1 file=axe.min.js
-    hash=29348999450cdf2849a8e70b7912fc2da85a849da39c0d0d5394f51d4a9ed95c
+    package=axe-core version=4.14.2 file=axe.min.js
+    hash=4f9b0b180ddb9182920e95d5ae9cf1c4d55b71b9ceacf1d1cf42b06b13de7e34
     ;;
   asyncapi)
     package=@asyncapi/parser version=3.6.6 file=browser/index.js

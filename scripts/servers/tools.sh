@@ -118,7 +118,10 @@ contain() {
   "$engine" run --detach --name "$container" --publish "127.0.0.1:$port:$inner" ${container_options[@]+"${container_options[@]}"} "$@"
 }
 
+python_version=$(cat "$(dirname "${BASH_SOURCE[0]}")/../../.python-version")
+
 # One of the clients in tests/brokers/clients is compiled, so it needs the headers.
 has_python() {
+  python3 -c "import sys; sys.exit(sys.version_info < (${python_version/./, }))" 2>/dev/null || return
   python3 -c 'import ensurepip, os, sysconfig; os.stat(sysconfig.get_path("include") + "/Python.h")' 2>/dev/null
 }

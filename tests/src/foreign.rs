@@ -14,7 +14,7 @@ static PYTHON: LazyLock<String> = LazyLock::new(|| {
     let output = Command::new("bash").arg(script).output().unwrap();
     assert!(
         output.status.success(),
-        "the tests need Python with venv: {}",
+        "the tests need Python 3.15 with venv: {}",
         String::from_utf8_lossy(&output.stderr)
     );
     String::from_utf8(output.stdout).unwrap().trim_end().to_owned()
