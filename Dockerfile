@@ -1,5 +1,5 @@
 # The `outbox` command: `docker build --tag outbox .`
-FROM rust:1.95-alpine AS build
+FROM rust:1.100-alpine AS build
 ARG TARGETARCH
 RUN apk add --no-cache musl-dev
 COPY . /src

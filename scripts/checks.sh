@@ -211,8 +211,7 @@ msrv() {
     from_conda rust "$version"
     export PATH=$tools/rust-$version/bin:$PATH
     rustc --version
-    # conda-forge can lack the patch release that the SDK of AWS asks for.
-    cargo check --locked --all-features --ignore-rust-version "${published[@]}"
+    cargo check --locked --all-features "${published[@]}"
   fi
 }
 

@@ -59,7 +59,7 @@ pub(crate) async fn run(week: &impl WeekStore, program: &Program, rounds: usize,
     let ms = |time: Duration| format!("{:.1}", time.as_secs_f64() * 1e3);
     for (small, large) in small.iter().zip(large) {
         let growth = large.time.div_duration_f64(small.time) / if large.is_share { 10.0 } else { 1.0 };
-        let bare = large.bare.map(ms).unwrap_or_default();
+        let bare = large.bare.map_or_default(ms);
         let memory = if large.is_share && large.megabytes > 0 {
             format!("{} to {}", small.megabytes, large.megabytes)
         } else {

@@ -85,7 +85,7 @@ pub(crate) fn instant(at: DateTime<Utc>) -> String {
 
 /// Formats an `--event` filter as " of NAME in all versions", or returns an empty string for `None`.
 pub(crate) fn event_suffix(event: Option<&str>) -> String {
-    event.map(|name| format!(" of {} in all versions", cell(name))).unwrap_or_default()
+    event.map_or_default(|name| format!(" of {} in all versions", cell(name)))
 }
 
 #[cfg(test)]

@@ -81,7 +81,7 @@ fn merge(definition: Value, siblings: Map<String, Value>) -> Value {
 
 fn is_recursive(name: &str, definitions: &Map<String, Value>) -> bool {
     let mut seen = BTreeSet::new();
-    let mut waiting: Vec<String> = definitions.get(name).map(references).unwrap_or_default();
+    let mut waiting: Vec<String> = definitions.get(name).map_or_default(references);
     while let Some(next) = waiting.pop() {
         if next == name {
             return true;

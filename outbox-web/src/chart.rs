@@ -83,7 +83,7 @@ impl Chart {
         };
         let [first, highest, last] =
             [line.values.first(), line.values.iter().max_by_key(|(_, value)| *value), line.values.last()]
-                .map(|value| value.map(at).unwrap_or_default());
+                .map(|value| value.map_or_default(at));
         format!("{}: first {first}, highest {highest}, last {last}.", line.name)
     }
 }

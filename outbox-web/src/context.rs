@@ -118,7 +118,7 @@ impl Preferences {
             .flat_map(Cookie::split_parse)
             .flatten()
             .find(|cookie| cookie.name() == PREFERENCES_COOKIE);
-        own.map(|cookie| Self::parse(cookie.value())).unwrap_or_default()
+        own.map_or_default(|cookie| Self::parse(cookie.value()))
     }
 
     fn parse(text: &str) -> Self {

@@ -225,7 +225,7 @@ impl Filter {
             }
             "aggregate-id" => list.aggregate_id = Some(value.to_owned()),
             "handler" => {
-                list.handler_events = handler.map(|handler| handler.versions.clone()).unwrap_or_default();
+                list.handler_events = handler.map_or_default(|handler| handler.versions.clone());
                 list.set(name, handler_id)?;
             }
             "waits-for" => {

@@ -61,7 +61,7 @@ impl<'a> Page<'a> {
         let poll = (!self.is_live).then(|| format!("{}settings", cx.base));
         let opened = self.opened.map(|at| at.to_rfc3339_opts(SecondsFormat::Micros, true));
         let app = cx.shared.settings.name.as_ref();
-        let app = app.map(|(name, environment)| format!(" · {name} {environment}")).unwrap_or_default();
+        let app = app.map_or_default(|(name, environment)| format!(" · {name} {environment}"));
         let page = html! {
             (DOCTYPE)
             html lang="en" data-time=[preferences.is_local.then_some("local")] data-theme=[preferences.theme]

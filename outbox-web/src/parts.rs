@@ -43,7 +43,7 @@ pub(crate) fn ago(at: DateTime<Utc>, now: DateTime<Utc>) -> String {
 
 /// Describes a pause: `Paused by ann 4 min ago: “payments are down”.`
 pub(crate) fn paused_by(entry: &PauseEntry, now: DateTime<Utc>) -> String {
-    let reason = entry.reason.as_ref().map(|reason| format!(": “{reason}”")).unwrap_or_default();
+    let reason = entry.reason.as_ref().map_or_default(|reason| format!(": “{reason}”"));
     format!("Paused by {} {}{reason}.", entry.by, ago(entry.since, now.max(entry.since)))
 }
 

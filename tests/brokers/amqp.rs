@@ -25,13 +25,7 @@ fn message(destination: &str) -> Outgoing {
 }
 
 async fn problem(client: &Amqp, destination: &str) -> String {
-    client
-        .check(&[destination.to_owned()])
-        .await
-        .unwrap()
-        .first()
-        .map(ToString::to_string)
-        .unwrap_or_default()
+    client.check(&[destination.to_owned()]).await.unwrap().first().map_or_default(ToString::to_string)
 }
 
 async fn on_artemis(test: &str, run: impl AsyncFnOnce(&AmqpBroker, &str)) {

@@ -1,7 +1,7 @@
 //! Runs relays in separate processes, which can be stopped and killed. Their program is `src/bin/relay_process.rs`.
 
 use std::{
-    path::{Path, PathBuf},
+    path::PathBuf,
     process::{Output, Stdio},
 };
 use tokio::{
@@ -17,7 +17,8 @@ use tokio::{
 /// If the test binary was moved.
 pub fn program(name: &str) -> PathBuf {
     let test = std::env::current_exe().unwrap();
-    test.parent().and_then(Path::parent).unwrap().join(name)
+    // A test is `build/PACKAGE/HASH/out/TEST` in the folder of the programs.
+    test.ancestors().nth(5).unwrap().join(name)
 }
 
 /// A `relay_process`, killed when dropped.

@@ -294,7 +294,7 @@ impl Source for Subscription {
     }
 
     fn positions(&self) -> Positions {
-        self.open.as_ref().map(|open| open.cursor.positions()).unwrap_or_default()
+        self.open.as_ref().map_or_default(|open| open.cursor.positions())
     }
 
     fn take_jumps(&mut self) -> Vec<Jump> {

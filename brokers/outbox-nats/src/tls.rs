@@ -94,6 +94,7 @@ mod tests {
             socket.write_all(format!("INFO {info}\r\n").as_bytes()).unwrap();
             socket.read_exact(&mut first).ok().map(|()| first[0])
         });
+        #[allow(deprecated, reason = "it is the provider that this crate links")]
         let provider = async_nats::rustls::crypto::ring::default_provider();
         let options = with_config(ConnectOptions::new(), provider, &servers).await.unwrap();
         options.connect(&servers[..]).await.unwrap_err();

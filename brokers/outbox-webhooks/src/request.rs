@@ -116,8 +116,8 @@ pub(crate) fn body(row: &MessageContext) -> String {
     let timestamp = row.occurred_at().to_rfc3339_opts(SecondsFormat::Micros, true);
     let subject =
         row.aggregate_type().zip(row.aggregate_id()).map(|(kind, id)| json!(format!("{kind}/{id}")));
-    let subject = subject.map(|subject| format!(",\"subject\":{subject}")).unwrap_or_default();
-    let number = row.event_number().map(|number| format!(",\"event_number\":{number}")).unwrap_or_default();
+    let subject = subject.map_or_default(|subject| format!(",\"subject\":{subject}"));
+    let number = row.event_number().map_or_default(|number| format!(",\"event_number\":{number}"));
     format!(
         "{{\"type\":{},\"timestamp\":\"{timestamp}\"{subject}{number},\"data\":{}}}",
         json!(row.header(EVENT)),

@@ -152,7 +152,7 @@ pub struct Card {
 
 async fn load_card(db: DatabaseConnection, id: i32) -> Result<Option<Card>, DbErr> {
     let found = product::Entity::find_by_id(id).find_also_related(brand::Entity).one(&db).await?;
-    Ok(found.map(|(product, brand)| Card { product, brand: brand.map(|own| own.name).unwrap_or_default() }))
+    Ok(found.map(|(product, brand)| Card { product, brand: brand.map_or_default(|own| own.name) }))
 }
 
 /// A load that all requests for a product share, and afterwards its result.

@@ -72,7 +72,7 @@ async fn update_index(
     let mut documents = Vec::new();
     for (product, brand) in products.find_also_related(brand::Entity).all(&db).await? {
         ids.retain(|id| *id != product.id);
-        let brand = brand.map(|brand| brand.name).unwrap_or_default();
+        let brand = brand.map_or_default(|brand| brand.name);
         documents.push(Document { id: product.id, name: product.name, brand });
     }
     // The remaining ids belong to deleted products.

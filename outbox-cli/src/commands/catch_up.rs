@@ -67,9 +67,8 @@ fn summary(args: &args::CatchUp, verb: &str, report: &CatchUpReport) -> String {
     };
     let handler = &args.handler;
     let since = instant(args.since.0);
-    let header =
-        args.header.as_ref().map(|header| format!(" with {}", cell(header.as_str()))).unwrap_or_default();
-    let until = args.until.map(|until| format!(" until {}", instant(until.0))).unwrap_or_default();
+    let header = args.header.as_ref().map_or_default(|header| format!(" with {}", cell(header.as_str())));
+    let until = args.until.map_or_default(|until| format!(" until {}", instant(until.0)));
     format!(
         "{handler} {verb} {}{}{header} since {since}{until}{reach}{left_out}{}",
         count(report.events, "event"),

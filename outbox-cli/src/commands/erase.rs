@@ -26,7 +26,7 @@ pub(super) async fn run(context: &mut Context<'_>, args: &args::Erase) -> Result
     let aggregate = aggregate(args)?;
     let aggregate = aggregate.as_ref().map(|(kind, id)| (kind.as_str(), id.as_str()));
     let mut request = Erase::selecting(aggregate, args.header.clone());
-    request.wait = args.wait.map(|wait| wait.0).unwrap_or_default();
+    request.wait = args.wait.map_or_default(|wait| wait.0);
     request.delete_scheduled = args.delete_scheduled;
     request.delete_dead_letters = args.delete_dead_letters;
     request.delete_without_header = args.delete_without_header;

@@ -93,8 +93,7 @@ pub(super) fn add_masked_values(values: &mut MaskValues, filter: &ListFilter, ro
 /// Like [`explain_result`], for rows that aren't in memory.
 pub(super) fn explain(context: &mut Context<'_>, filter: &ListFilter, values: &MaskValues, is_empty: bool) {
     if let Some(cause) = filter.errors.cause.as_ref().filter(|cause| cause.contains('*')) {
-        let found =
-            values.fill(cause).map(|filled| format!(", which here means: {filled}")).unwrap_or_default();
+        let found = values.fill(cause).map_or_default(|filled| format!(", which here means: {filled}"));
         context.console.print_error(&format!("using --cause {}{found}", shell(cause)));
     }
     if is_empty {

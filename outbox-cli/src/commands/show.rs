@@ -83,7 +83,7 @@ fn text(details: &RowDetails, handlers: &[HandlerHistory], deliveries: &[ListedR
 fn outcomes(handlers: &[HandlerHistory]) -> Table {
     let mut table = Table::new(&["HANDLER", "STATE", "FAILURES", "ROW", "DETAILS (UTC)"]);
     for history in handlers {
-        let at = history.at.map(|at| format!(" {}", time(at))).unwrap_or_default();
+        let at = history.at.map_or_default(|at| format!(" {}", time(at)));
         table.add(vec![
             cell(&history.handler),
             history.outcome.as_str().to_owned(),
@@ -128,7 +128,7 @@ fn failures(attempts: &[&ListedAttempt]) -> Table {
 
 fn row(row: &ListedRow) -> String {
     let aggregate = row.aggregate_type.as_deref().map(|kind| {
-        let version = row.aggregate_version.map(|version| format!(" version {version}")).unwrap_or_default();
+        let version = row.aggregate_version.map_or_default(|version| format!(" version {version}"));
         format!("{kind}/{}{version}", row.aggregate_id.as_deref().unwrap_or_default())
     });
     let error = row.error_class.as_deref().map(|class| {
@@ -136,7 +136,7 @@ fn row(row: &ListedRow) -> String {
         text.map_or_else(|| class.to_owned(), |text| format!("{class}: {text}"))
     });
     let operator = row.operated_by.as_deref().map(|by| {
-        let reason = row.operator_reason.as_deref().map(|reason| format!(": {reason}")).unwrap_or_default();
+        let reason = row.operator_reason.as_deref().map_or_default(|reason| format!(": {reason}"));
         format!("{by}{reason}")
     });
     let lease = row

@@ -84,7 +84,7 @@ pub(super) async fn run(context: &mut Context<'_>, args: &Web) -> Result<Exit, F
 fn audit_line(action: &Action<'_>) -> (String, Value) {
     let Action { by, verb, target, reason, .. } = *action;
     let at = values::now();
-    let because = reason.map(|reason| format!(": {reason}")).unwrap_or_default();
+    let because = reason.map_or_default(|reason| format!(": {reason}"));
     let text = cell(&format!("{} {by} {verb} {target}{because}", instant(at)));
     (
         text,

@@ -75,7 +75,7 @@ pub(crate) async fn connect(args: &GlobalArgs, needs_tables: bool) -> Result<Tar
     let shown_tables = match (args.schema.as_deref(), args.prefix.as_deref()) {
         (None, None) => String::new(),
         (schema, prefix) => {
-            let schema = schema.map(|schema| format!("{schema}.")).unwrap_or_default();
+            let schema = schema.map_or_default(|schema| format!("{schema}."));
             format!(" (tables {schema}{}outbox…)", prefix.unwrap_or_default())
         }
     };

@@ -126,7 +126,7 @@ impl<'a> Sent<'a> {
     pub(super) fn describe_channel(&self) -> String {
         let channel =
             self.channel.map_or_else(|| "chosen destinations".to_owned(), |name| format!("{name:?}"));
-        let form = self.form.map(|form| format!(", {form}")).unwrap_or_default();
+        let form = self.form.map_or_default(|form| format!(", {form}"));
         format!("{channel} ({}{form})", self.protocol)
     }
 }

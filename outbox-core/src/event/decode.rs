@@ -23,7 +23,7 @@ pub enum DecodeError {
     /// The JSON doesn't match the type: a missing field, a wrong type or an unknown variant.
     #[error(
         "the payload does not match the event's type (line {line}, column {column}{}); make the type read it, for example with `#[serde(default)]` for a new field, and replay the message",
-        problem.as_ref().map(|problem| format!(": {problem}")).unwrap_or_default()
+        problem.as_ref().map_or_default(|problem| format!(": {problem}"))
     )]
     Shape {
         /// The line of the error in the stored text, from 1.

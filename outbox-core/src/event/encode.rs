@@ -95,7 +95,7 @@ fn why_unreadable(payload: &str, error: &DecodeError) -> String {
         DecodeError::Syntax { column, .. } => (format!(" at column {column}"), None),
         _ => (String::new(), None),
     };
-    let reason = problem.map(|problem| format!(": {problem}")).unwrap_or_default();
+    let reason = problem.map_or_default(|problem| format!(": {problem}"));
     let hint = if reason.starts_with(": missing field") {
         "A field that isn't always written needs #[serde(default)]"
     } else {

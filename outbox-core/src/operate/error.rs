@@ -42,7 +42,7 @@ pub enum OperateError {
     },
     /// No running relay has the requested publication, or the publication doesn't send the requested event.
     #[error("no live relay has a publication {id:?}{}; check the name, and start a relay with it",
-        event.as_ref().map(|event| format!(" that sends {event}")).unwrap_or_default())]
+        event.as_ref().map_or_default(|event| format!(" that sends {event}")))]
     Publication {
         /// The id of the publication.
         id: String,

@@ -376,7 +376,7 @@ struct Origin {
 impl Origin {
     fn headers(&self) -> BTreeMap<String, String> {
         let cause = self.cause.as_ref();
-        let mut headers = cause.map(|cause| cause.headers.clone()).unwrap_or_default();
+        let mut headers = cause.map_or_default(|cause| cause.headers.clone());
         let inherited =
             cause.and_then(|cause| cause.trace.clone()).filter(|_| !self.trace.contains_key(TRACEPARENT));
         headers.extend(inherited.into_iter().flat_map(TraceContext::into_headers));
@@ -400,7 +400,7 @@ mod tests {
 
     fn headers(cause: Option<TraceContext>, source: Option<TraceContext>) -> String {
         let cause = cause.map(|trace| Arc::new(Cause { trace: Some(trace), ..Cause::default() }));
-        let trace = source.map(TraceContext::into_headers).unwrap_or_default();
+        let trace = source.map_or_default(TraceContext::into_headers);
         serde_json::Value::from_iter(Origin { cause, trace }.headers()).to_string()
     }
 

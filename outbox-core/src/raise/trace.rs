@@ -92,7 +92,7 @@ pub struct AlreadySet;
 pub fn set_source(
     source: impl Fn() -> Option<TraceContext> + Send + Sync + 'static,
 ) -> Result<(), AlreadySet> {
-    set_header_source(move || source().map(TraceContext::into_headers).unwrap_or_default())
+    set_header_source(move || source().map_or_default(TraceContext::into_headers))
 }
 
 /// Like [`set_source`], for a context in any headers.
@@ -145,5 +145,5 @@ pub(crate) fn tracer() -> Option<&'static dyn CallTracer> {
 
 /// Returns the headers with the current trace context, from the function that was set with [`set_source`].
 pub(crate) fn from_source() -> Headers {
-    SOURCE.get().map(|source| source()).unwrap_or_default()
+    SOURCE.get().map_or_default(|source| source())
 }

@@ -5,6 +5,7 @@ mod serialization;
 use crate::{router::CircuitPolicy, row::RetryPolicy, store::PLACEHOLDER_PROGRAM, time_span};
 use serde::Serialize;
 use std::{
+    ffi::OsStr,
     fmt,
     path::Path,
     sync::{
@@ -132,7 +133,7 @@ impl Default for RelayConfig {
     fn default() -> Self {
         Self {
             name: host_name(),
-            program: program_name(),
+            program: program_name(&std::env::current_exe().unwrap_or_default()),
             wait_for_programs: None,
             batch_size: 100,
             concurrency: 32,
@@ -156,14 +157,17 @@ fn host_name() -> String {
     host.as_deref().unwrap_or("relay").chars().take(100).collect()
 }
 
-fn program_name() -> String {
-    let path = std::env::current_exe().unwrap_or_default();
-    let folder = path.parent().and_then(Path::file_name).unwrap_or_default();
-    if folder == "deps" || folder == "examples" {
+/// The name of an executable, or nothing for a test or an example. The name of a test changes with its build, and the next
+/// build would wait for the handlers of the previous one.
+fn program_name(executable: &Path) -> String {
+    let mut parts = executable.iter().rev().map(OsStr::to_string_lossy);
+    let [name, folder, hash] = std::array::from_fn(|_| parts.next().unwrap_or_default());
+    let name = name.trim_end_matches(".exe");
+    // Cargo builds a test as `HASH/out/NAME-HASH`.
+    let is_test = folder == "out" && name.ends_with(&format!("-{hash}")) && hash.len() == 16;
+    if is_test || folder == "examples" {
         return String::new();
     }
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let name = name.trim_end_matches(".exe");
     name.get(..name.floor_char_boundary(150)).unwrap_or_default().to_owned()
 }
 
@@ -329,6 +333,24 @@ mod tests {
     #[test]
     fn the_defaults_are_valid() {
         assert_eq!(RelayConfig::default().validate(), Ok(()));
+    }
+
+    #[test]
+    fn tests_and_examples_have_no_program_name() {
+        assert_eq!(RelayConfig::default().program, "", "this test is {:?}", std::env::current_exe());
+        assert_eq!(program_name(Path::new("/shop/target/debug/examples/hello")), "");
+    }
+
+    #[test]
+    fn a_service_has_the_name_of_its_executable() {
+        for (executable, name) in [
+            ("/shop/target/release/worker", "worker"),
+            ("/worker.exe", "worker"),
+            ("/out/worker", "worker"),
+            ("/srv/shop/out/worker-shop", "worker-shop"),
+        ] {
+            assert_eq!(program_name(Path::new(executable)), name);
+        }
     }
 
     #[test]

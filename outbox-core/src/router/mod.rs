@@ -266,7 +266,7 @@ impl Router {
 
     fn entries_for(&self, event: &EventName) -> impl Iterator<Item = &Entry> + use<'_> {
         let routes = self.routes_in(Table::Outbox);
-        let readers = routes.of_event(event).map(|route| routes.readers(route)).unwrap_or_default();
+        let readers = routes.of_event(event).map_or_default(|route| routes.readers(route));
         readers.iter().map(|handler| self.entry(*handler))
     }
 
@@ -294,7 +294,7 @@ impl Router {
                 .get(&*entry.id)
                 .map_or(!only_again, |state| is_again(state) && entry.publication.is_some())
         };
-        let readers = route.map(|route| self.routes_in(table).readers(route)).unwrap_or_default();
+        let readers = route.map_or_default(|route| self.routes_in(table).readers(route));
         readers.iter().copied().filter(is_pending).collect()
     }
 

@@ -37,7 +37,7 @@ fn is_cloud_event_without_data(Envelope { payload, headers, .. }: &Envelope) -> 
 /// Replaces the advice to change the event's type if the payload is missing, or is still inside its envelope.
 fn explained(envelope: &Envelope, error: DecodeError) -> HandlerError {
     let DecodeError::Shape { problem, .. } = &error else { return HandlerError::decode(error) };
-    let problem = problem.as_ref().map(|problem| format!(" ({problem})")).unwrap_or_default();
+    let problem = problem.as_ref().map_or_default(|problem| format!(" ({problem})"));
     let body = envelope.payload.as_bytes();
     HandlerError::decode(if is_cloud_event_without_data(envelope) {
         format!(

@@ -325,7 +325,7 @@ impl fmt::Display for DeadLetter {
             .event_name()
             .map_or_else(|| "a message that cannot be read".to_owned(), |name| name.to_string());
         let Self { id, attempts, class, error, .. } = self;
-        let handler = self.handler.as_ref().map(|handler| format!(" for {handler}")).unwrap_or_default();
+        let handler = self.handler.as_ref().map_or_default(|handler| format!(" for {handler}"));
         write!(f, "{}outbox row {id} ({event}{handler})", self.prefix())?;
         if let Some(shard) = self.shard() {
             write!(f, " of shard {shard}")?;
@@ -398,7 +398,7 @@ impl OperatorAction {
     /// earlier action (`self`) is appended to the new record's reason.
     #[must_use]
     pub fn followed_by(&self, by: &str, reason: Option<&str>) -> Self {
-        let because = self.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+        let because = self.reason.as_ref().map_or_default(|reason| format!(": {reason}"));
         let earlier = format!("(before that, {}{because})", self.by);
         let reason = reason.map_or(earlier.clone(), |reason| format!("{reason} {earlier}"));
         let reason = reason.chars().take(MAX_REASON).collect();

@@ -268,7 +268,7 @@ impl<S: InboundStore + Clone + OutboxOperator, C: Clone> Startup<S, C> {
         let has_work = !own.routes().is_empty() || !own.recurring().is_empty();
         let runs_relay = runs_handlers && (has_work || consumers.is_empty());
 
-        let watched = [Some(&stores.own), Some(&stores.received).filter(|_| !consumers.is_empty())];
+        let watched = [Some(&stores.own), (!consumers.is_empty()).then_some(&stores.received)];
         let watched = watched.into_iter().flatten().filter(|_| !monitor_steps.is_empty());
         let monitor_of =
             |store: &S| monitor_steps.iter().fold(Monitor::new(store.clone()), |monitor, step| step(monitor));

@@ -79,7 +79,7 @@ pub fn reset(row: &mut OutboxRow) {
 
 /// Ends the lease of a row whose relay has stopped. The attempt counts. Returns the history entry for the lost attempt.
 pub fn lose_attempt(row: &mut OutboxRow, now: DateTime<Utc>) -> HistoryEntry {
-    let relay = row.lease.take().map(|lease| lease.claimed_by).unwrap_or_default();
+    let relay = row.lease.take().map_or_default(|lease| lease.claimed_by);
     row.status = Status::Pending;
     HistoryEntry::new(row.id, row.attempts, relay, FailedAttempt::lost(), now)
 }
@@ -137,7 +137,7 @@ pub(super) fn finish(row: &mut OutboxRow, status: Status, now: DateTime<Utc>) {
 
 /// Applies a state change to a claimed row. Returns the new entries of the row's failure history.
 pub fn apply(row: &mut OutboxRow, transition: &Transition, now: DateTime<Utc>) -> Vec<HistoryEntry> {
-    let relay = row.lease.take().map(|lease| lease.claimed_by).unwrap_or_default();
+    let relay = row.lease.take().map_or_default(|lease| lease.claimed_by);
     let id = row.id;
     let attempt = row.attempts;
     let failed = match transition.of_row() {

@@ -57,7 +57,7 @@ pub(super) fn check_model(cx: &Ctxt, root: &Type, model: &Type) -> bool {
 
 /// The last segment of a path.
 fn last_segment(path: &Path) -> String {
-    path.segments.last().map(|segment| segment.ident.to_string()).unwrap_or_default()
+    path.segments.last().map_or_default(|segment| segment.ident.to_string())
 }
 
 /// Returns the name of the parent module: the path's second-to-last segment.

@@ -132,7 +132,7 @@ fn on_function(cx: &Ctxt, mut attrs: Attrs, signature: &Signature, item: &TokenS
 
 /// Whether a path appears to be an alias of an `Entity`, such as `User` in a generated prelude.
 pub(super) fn is_alias(entity: &Path) -> bool {
-    let last = entity.segments.last().map(|last| last.ident.to_string()).unwrap_or_default();
+    let last = entity.segments.last().map_or_default(|last| last.ident.to_string());
     last.starts_with(char::is_uppercase) && !ENTITY_TYPES.contains(&&*last)
 }
 

@@ -52,7 +52,7 @@ pub(super) async fn store_page(
     let audience = Audience { control: &control, receivers, has_relay: &has_relay };
     let table = SourceTable::open(store, source, filter).await?;
     let is_first = cursor.is_none();
-    let mut position = cursor.map(|cursor| cursor.0).unwrap_or_default();
+    let mut position = cursor.map_or_default(|cursor| cursor.0);
     table.check_keys(position.keys())?;
     // Outside the transaction, which would forbid the sort that a selective filter needs, and would hold SQLite's write lock.
     position.advance(&table, store, None, None, PAGE_ROWS).await?;

@@ -112,7 +112,7 @@ async fn transactions(cx: &SqlDoctorContext<'_>, sql: &Sessions) -> CheckResult 
     for row in query(cx, sql.transactions).await? {
         let session: i64 = row.try_get("", "session")?;
         let who = row.try_get::<Option<String>>("", "who")?.filter(|who| !who.is_empty());
-        let who = who.map(|who| format!(" of {who}")).unwrap_or_default();
+        let who = who.map_or_default(|who| format!(" of {who}"));
         let state = row.try_get::<Option<String>>("", "state")?.unwrap_or_default();
         let age: i64 = row.try_get("", "age")?;
         let fix = match &cx.store.dialect.doctor.backend {
@@ -189,7 +189,7 @@ async fn slots(cx: &SqlDoctorContext<'_>, sql: &Postgres) -> CheckResult {
 
 /// Returns the SQLite command `sql` with the name of the outbox's schema (attached database) filled in.
 fn on_schema(cx: &SqlDoctorContext<'_>, sql: &str) -> String {
-    let schema = cx.store.names.quoted_schema().map(|schema| format!("{schema}.")).unwrap_or_default();
+    let schema = cx.store.names.quoted_schema().map_or_default(|schema| format!("{schema}."));
     sql.replace("{schema}", &schema)
 }
 

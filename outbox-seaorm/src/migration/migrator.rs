@@ -55,7 +55,7 @@ impl MigrationTrait for MigratorEntry {
     async fn up(&self, manager: &SchemaManager) -> Result<(), DbErr> {
         let target = self.target(manager)?;
         let mut blocks = refuse_unknown(target);
-        blocks.extend(self.step.map(|step| step.blocks(target)).unwrap_or_default());
+        blocks.extend(self.step.map_or_default(|step| step.blocks(target)));
         run_locked(manager, target, &blocks).await
     }
 

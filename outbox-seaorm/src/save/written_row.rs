@@ -73,8 +73,8 @@ impl WrittenRow {
     fn earlier<M>(events: &EventBuffer<M>) -> Option<(&Self, Option<TransactionOutcome>)> {
         let LastSave::Joined { outcome, written, .. } = events.last_successful_save() else { return None };
         let outcome = outcome.as_ref().map(OutcomeReader::outcome);
-        Some((written.as_ref()?.downcast_ref()?, outcome))
-            .filter(|_| outcome != Some(TransactionOutcome::Committed))
+        (outcome != Some(TransactionOutcome::Committed))
+            .then_some((written.as_ref()?.downcast_ref()?, outcome))
     }
 
     /// Adds what a save of `root` has written to the record of earlier saves, and stores its mark. Returns `None` if neither

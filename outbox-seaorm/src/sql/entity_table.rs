@@ -59,7 +59,7 @@ impl EntityTable {
 
     /// Returns the quoted schema and a dot, or nothing if the entity names no schema.
     pub(super) fn prefix(&self, backend: DbBackend) -> String {
-        self.schema.as_ref().map(|schema| quoted(backend, schema) + ".").unwrap_or_default()
+        self.schema.as_ref().map_or_default(|schema| quoted(backend, schema) + ".")
     }
 
     pub(crate) fn quoted(&self, backend: DbBackend) -> String {

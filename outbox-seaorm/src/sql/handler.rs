@@ -95,7 +95,7 @@ pub(crate) fn mysql_restore(database: Option<&str>) -> String {
 }
 
 fn mysql_use(database: Option<&str>) -> String {
-    database.map(|name| format!("USE `{}`; ", name.replace('`', "``"))).unwrap_or_default()
+    database.map_or_default(|name| format!("USE `{}`; ", name.replace('`', "``")))
 }
 
 /// The statements for a marker row in the inbox on MySQL. The row persists if and only if the handler has committed its

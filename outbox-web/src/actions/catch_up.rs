@@ -76,7 +76,7 @@ impl CatchUpParams {
             self.handler.clone().unwrap_or_default(),
             self.header.to_string(),
             self.since.to_rfc3339_opts(SecondsFormat::AutoSi, true),
-            self.until.map(|until| until.to_rfc3339_opts(SecondsFormat::Micros, true)).unwrap_or_default(),
+            self.until.map_or_default(|until| until.to_rfc3339_opts(SecondsFormat::Micros, true)),
         ];
         Params(SELECTION.map(str::to_owned).into_iter().zip(values).collect())
     }
@@ -123,7 +123,7 @@ pub(crate) async fn run(Extension(cx): Cx, Form(fields): Fields) -> Result<Respo
     else {
         return confirmation_page(&cx, &fields, Some(SendProblem::NoReason)).await;
     };
-    let until = params.until.map(|until| format!(" until {until}")).unwrap_or_default();
+    let until = params.until.map_or_default(|until| format!(" until {until}"));
     let target = format!("{handler} with {} since {}{until}", params.header, params.since);
     let report = cx.change(|cx| async move {
         let report = params.run(&*cx.shared.store, cx.operator.name(), Some(&reason)).await?;

@@ -66,7 +66,7 @@ pub(crate) async fn submit(Extension(cx): Cx, request: Request, next: Next) -> R
     let form = Submission {
         id: MessageId::from_name(&json!([token, operator, uri, body]).to_string()),
         steps_id: MessageId::from_name(&json!([operator, uri, fields.get("before")]).to_string()),
-        page: parts.uri.path_and_query().map(ToString::to_string).unwrap_or_default(),
+        page: parts.uri.path_and_query().map_or_default(ToString::to_string),
     };
 
     // A double click closes the connection of the first request, which must still store its result.

@@ -54,7 +54,7 @@ pub(super) async fn current(cx: &Context, pause: &Pause) -> Result<Option<PauseE
 /// Returns a token that identifies the pause shown on a page. The form sends the token back, so that a concurrent
 /// change is detected.
 pub(super) fn version_token(entry: Option<&PauseEntry>) -> String {
-    entry.map(|entry| entry.since.timestamp_micros().to_string()).unwrap_or_default()
+    entry.map_or_default(|entry| entry.since.timestamp_micros().to_string())
 }
 
 /// Why a submitted pause form is rejected and shown again.

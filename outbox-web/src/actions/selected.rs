@@ -224,7 +224,7 @@ pub(super) async fn explain(cx: &Context, id: RowId, failure: Failure) -> Failur
         (Some(new), ..) => {
             let replay = show(cx, new).await;
             let by = replay.ok().and_then(|replay| Some((replay.row.operated_by?, replay.row.created_at)));
-            let by = by.map(|(by, at)| format!(" by {by}, {}", ago(at, now))).unwrap_or_default();
+            let by = by.map_or_default(|(by, at)| format!(" by {by}, {}", ago(at, now)));
             return Failure {
                 text: format!("Event {id} was already replayed as {new}{by}."),
                 event: Some(new),

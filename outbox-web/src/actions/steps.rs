@@ -184,7 +184,7 @@ impl StepProgress {
         let total = self.total.max(handled);
         let title = self.title(total);
         let (done, refused) = (self.done.to_string(), self.refused.to_string());
-        let after = self.after.map(|id| id.to_string()).unwrap_or_default();
+        let after = self.after.map_or_default(|id| id.to_string());
         let kept = ["before", "reason", "total", "more", "uncertain", "shared", CONFIRMED_FIELD];
         let kept = kept.iter().filter_map(|name| Some((*name, fields.get(name)?)));
         let totals = self.totals(total - handled);

@@ -208,7 +208,7 @@ fn dead(rows: &AffectedRows<'_>, snapshot: &Snapshot) -> FindingCard {
 fn main_causes(event: &EventName, snapshot: &Snapshot) -> Vec<String> {
     let Some(causes) = snapshot.causes.get(event) else { return Vec::new() };
     let sentence = |(DeadGroup { handler, cause, .. }, count): &(DeadGroup, u64)| {
-        let handler = handler.as_ref().map(|id| format!(" in {}", snapshot.name_of(id))).unwrap_or_default();
+        let handler = handler.as_ref().map_or_default(|id| format!(" in {}", snapshot.name_of(id)));
         format!("{} failed{handler} with “{}”.", at_least(*count, causes.is_complete), shortened(cause))
     };
     causes.groups.iter().map(sentence).collect()
@@ -273,7 +273,7 @@ fn outage(outage: &Outage, snapshot: &Snapshot) -> FindingCard {
 fn failing(rows: &AffectedRows<'_>, snapshot: &Snapshot) -> FindingCard {
     let AffectedRows { event, count, is_complete, .. } = *rows;
     let is = if count == 1 { "is" } else { "are" };
-    let since = event.failing_since.map(|at| since(at, snapshot.now())).unwrap_or_default();
+    let since = event.failing_since.map_or_default(|at| since(at, snapshot.now()));
     FindingCard {
         kind: Kind::Failing,
         icon: (CLOCK, Tone::Warning),

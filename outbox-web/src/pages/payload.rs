@@ -27,7 +27,7 @@ pub(crate) async fn download(
     let id = id.parse().map(RowId).map_err(|_| Failure::not_found())?;
     permit(&cx, id)?;
     let details = cx.shared.query(|store| async move { store.show(id, true).await }).await?;
-    let payload = details.row.contents.map(|contents| contents.payload).unwrap_or_default();
+    let payload = details.row.contents.map_or_default(|contents| contents.payload);
     let file = format!("attachment; filename=\"event-{id}.json\"");
     Ok(([(CONTENT_TYPE, "application/json".to_owned()), (CONTENT_DISPOSITION, file)], payload))
 }

@@ -93,7 +93,7 @@ async fn take_all(url: &str, queue: &str, event: fn(&str) -> String) -> Vec<Rece
                 members.into_iter().map(|(name, value)| (name, serde_json::from_str(value.get()).unwrap()));
             received.attributes = texts.collect();
             let headers = received.attributes.remove("outboxheaders");
-            received.headers = headers.map(|text| serde_json::from_str(&text).unwrap()).unwrap_or_default();
+            received.headers = headers.map_or_default(|text| serde_json::from_str(&text).unwrap());
             received.content_type = received.attributes.remove("datacontenttype").unwrap();
             all.push(received);
             client

@@ -36,13 +36,7 @@ use tokio::{
 pub(super) const TOKEN: &str = "valid-until-4102444800";
 
 async fn problem(client: &Amqp, destination: &str) -> String {
-    client
-        .check(&[destination.to_owned()])
-        .await
-        .unwrap()
-        .first()
-        .map(ToString::to_string)
-        .unwrap_or_default()
+    client.check(&[destination.to_owned()]).await.unwrap().first().map_or_default(ToString::to_string)
 }
 
 /// Otherwise the stand-in could fit only our own client.

@@ -102,6 +102,7 @@ async fn https_needs_a_trusted_certificate() {
     let pem = Command::new("openssl").args(request.split_whitespace()).output().unwrap().stdout;
     let (certificate, key) =
         (CertificateDer::from_pem_slice(&pem).unwrap(), PrivateKeyDer::from_pem_slice(&pem).unwrap());
+    #[allow(deprecated, reason = "it is the provider that our crates link")]
     let config =
         rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
     let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();

@@ -197,7 +197,7 @@ impl<D: Database> FaultyStore<D> {
         let is_final =
             |mark: &&Mark| matches!(mark.transition.of_row(), Transition::Dead(_) | Transition::TooLate);
         let ids: Vec<_> = marks.iter().filter(is_final).map(|mark| mark.id).collect();
-        self.tables.record_dead(&ids, Some(self.process).filter(|_| report.lost == 0)).await;
+        self.tables.record_dead(&ids, (report.lost == 0).then_some(self.process)).await;
         Ok(report)
     }
 }

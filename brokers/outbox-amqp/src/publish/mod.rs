@@ -30,7 +30,7 @@ pub(crate) async fn one(senders: &Senders, message: Outgoing) -> Result<()> {
 pub(crate) async fn in_batches(senders: &Senders, messages: Vec<Outgoing>) -> usize {
     let deadline = Deadline::from_now();
     let mut confirmed = 0;
-    let destination = messages.first().map(|message| message.destination.clone()).unwrap_or_default();
+    let destination = messages.first().map_or_default(|message| message.destination.clone());
     if senders.broker.check_name(&destination).is_err() {
         return 0;
     }

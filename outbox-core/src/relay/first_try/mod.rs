@@ -220,9 +220,7 @@ impl FirstTries {
         let mut rows = self.rows_of_round.remove(&id).unwrap_or_default();
 
         let mut committed = BTreeSet::new();
-        for FirstTryOutcome { index, handler, tried } in
-            joined.map(|(_, outcomes)| outcomes).unwrap_or_default()
-        {
+        for FirstTryOutcome { index, handler, tried } in joined.map_or_default(|(_, outcomes)| outcomes) {
             committed.extend(matches!(tried, FirstTryResult::Marked).then_some(index));
             apply(&mut rows[index].mark, &self.shared.router.entry(handler).id, tried);
         }

@@ -136,10 +136,7 @@ impl Record {
     pub(super) async fn save(&mut self) -> Result<(), StoreError> {
         let token = |effect: &Option<Effect>| effect.as_ref().map(|effect| effect.token);
         let progress = |effect: &Option<Effect>| {
-            effect
-                .as_ref()
-                .map(|effect| (effect.state == EffectState::Done, effect.has_result()))
-                .unwrap_or_default()
+            effect.as_ref().map_or_default(|effect| (effect.state == EffectState::Done, effect.has_result()))
         };
         for _ in 0..MAX_WRITES {
             if self.stored == self.known {

@@ -161,7 +161,7 @@ impl Level {
 
     /// Counts a write that has begun, or with a negative `change` one that has ended.
     fn count_open_writes(&self, change: isize) {
-        let _ = self.open_writes.fetch_update(SeqCst, SeqCst, |open| open.checked_add_signed(change));
+        let _ = self.open_writes.try_update(SeqCst, SeqCst, |open| open.checked_add_signed(change));
     }
 
     /// Records the result of a statement that may write. No hook follows a row that the database rejects, so that ends its write.
@@ -306,7 +306,7 @@ impl Health {
     /// Records why the transaction is unusable, keeping the first reason. Only [`ROLLED_BACK`] and [`ENDED`]
     /// replace the provisional [`DROPPED`] of a running operation.
     fn record_damage(&self, damage: u8) {
-        let _ = self.damage.fetch_update(SeqCst, SeqCst, |known| {
+        let _ = self.damage.try_update(SeqCst, SeqCst, |known| {
             (known == 0 || (known == DROPPED && matches!(damage, ROLLED_BACK | ENDED))).then_some(damage)
         });
     }

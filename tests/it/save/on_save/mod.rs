@@ -150,7 +150,7 @@ async fn open_session(database: &TestDatabase, is_strict: bool) -> DatabaseConne
 async fn events(database: &TestDatabase) -> Vec<String> {
     let describe = |row: outbox_seaorm::relay::OutboxRow| {
         let outbox_seaorm::Envelope { ordering_key, aggregate_version, payload, .. } = row.envelope;
-        let version = aggregate_version.map(|version| format!(" {version}")).unwrap_or_default();
+        let version = aggregate_version.map_or_default(|version| format!(" {version}"));
         format!("{}{version} {}", ordering_key.unwrap(), payload.trim_matches('"'))
     };
     Sql::new(database).rows().await.into_iter().map(describe).collect()

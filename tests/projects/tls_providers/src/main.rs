@@ -105,6 +105,7 @@ fn default_provider() -> &'static str {
 #[tokio::main]
 async fn run(case: &str, installed: &str, expected: &str) {
     match installed {
+        #[allow(deprecated, reason = "applications still install it")]
         "ring" => ring::default_provider().install_default().unwrap(),
         "aws-lc" => aws_lc_rs::default_provider().install_default().unwrap(),
         _ => {}

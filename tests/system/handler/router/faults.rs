@@ -96,14 +96,23 @@ async fn a_panic_when_the_future_is_dropped_is_a_failed_attempt() {
 
 #[outbox_tests::test]
 async fn a_panic_with_a_non_string_value_is_a_failed_attempt() {
-    let text = panics(|_: OrderPlaced| async { if true { panic_any(42_u8) } else { Fine::Ok(()) } }).await;
+    let text = panics(|_: OrderPlaced| async {
+        if true {
+            panic_any(42_u8);
+        }
+        Fine::Ok(())
+    })
+    .await;
     assert_eq!(text, "the handler panicked with a value that is not a string");
 }
 
 #[outbox_tests::test]
 async fn a_long_panic_message_is_truncated() {
     let text = panics(|_: OrderPlaced| async {
-        if true { panic_any(format!("\0{}", "ü".repeat(1_000_000))) } else { Fine::Ok(()) }
+        if true {
+            panic_any(format!("\0{}", "ü".repeat(1_000_000)));
+        }
+        Fine::Ok(())
     });
     assert_eq!(text.await, "ü".repeat(2_000));
 }
@@ -111,7 +120,10 @@ async fn a_long_panic_message_is_truncated() {
 #[outbox_tests::test]
 async fn a_panic_value_that_panics_when_dropped_is_a_failed_attempt() {
     let text = panics(|_: OrderPlaced| async {
-        if true { panic_any(PanicsInDrop("a panic's value")) } else { Fine::Ok(()) }
+        if true {
+            panic_any(PanicsInDrop("a panic's value"));
+        }
+        Fine::Ok(())
     });
     assert_eq!(text.await, "the handler panicked with a value that is not a string");
 }

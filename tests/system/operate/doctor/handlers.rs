@@ -23,7 +23,7 @@ for_each_database! {
 
 async fn after(database: &TestDatabase, minutes: i64) -> Diagnosis {
     let mut options = DoctorOptions::default();
-    options.now = Some(Utc::now() + TimeDelta::minutes(minutes)).filter(|_| minutes > 0);
+    options.now = (minutes > 0).then(|| Utc::now() + TimeDelta::minutes(minutes));
     (options.clock_skew, options.long_transaction) = (Duration::from_hours(24), Duration::from_hours(24));
     look(database, &options).await
 }

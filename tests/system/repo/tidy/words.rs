@@ -90,7 +90,7 @@ fn each_concept_has_one_name() {
     let mut found = Vec::new();
     for File { path, text } in sources() {
         for (number, line) in code(&text) {
-            for part in declared(line).map(parts).unwrap_or_default() {
+            for part in declared(line).map_or_default(parts) {
                 // A catch-up is stored as a job.
                 let is_catch_up = path.ends_with("/store/job.rs") || path.ends_with("/store/catch_up.rs");
                 // Service Bus is the name of a product.

@@ -4,6 +4,7 @@
 
 #![deny(warnings, clippy::pedantic, clippy::nursery)]
 #![allow(clippy::unused_async)]
+#![allow(clippy::empty_enums, clippy::unused_async_trait_impl, reason = "in the entities of SeaORM")]
 
 #[forbid(deprecated)]
 mod aggregates;

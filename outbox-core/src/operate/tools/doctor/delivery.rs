@@ -103,10 +103,10 @@ async fn waiting(
         let what = format!(
             "rows of {} due since {}: {}; running relays: {}{}",
             queue.title(),
-            event.ready_since.map(time).unwrap_or_default(),
+            event.ready_since.map_or_default(time),
             waiting,
             signals.relays.len(),
-            outage.map(|error| format!("; last error: {error}")).unwrap_or_default(),
+            outage.map_or_default(|error| format!("; last error: {error}")),
         );
         let late = Finding::warning("late", what, why, fix.to_owned()).about(event.event_name());
         findings.push(late.with_count(waiting, event.is_complete, Some(queue.filter(state))));
@@ -167,7 +167,7 @@ fn dead_letters(cx: &Context<'_, impl OutboxTools>, affected: &[AffectedRows<'_>
             return vec![finding.with_count(rows.count, rows.is_complete, list(None))];
         }
         let name = event.event_name().to_string();
-        let since = event.dead_since.map(time).unwrap_or_default();
+        let since = event.dead_since.map_or_default(time);
         let of_class = |(class, n): (&ErrorClass, &u64)| {
             let filter = format!("--event {} --class {class}", shell(&name));
             Finding::warning(
@@ -227,7 +227,7 @@ fn failing(cx: &Context<'_, impl OutboxTools>, affected: &[AffectedRows<'_>]) ->
     let of_event = |rows: &AffectedRows<'_>| {
         let event = rows.event;
         let name = event.event_name().to_string();
-        let since = event.failing_since.map(time).unwrap_or_default();
+        let since = event.failing_since.map_or_default(time);
         Finding::warning(
             "failing",
             format!(
@@ -251,8 +251,7 @@ fn failing_handlers(cx: &Context<'_, impl OutboxTools>, outages: &[&Outage]) -> 
         let Outage { handler, tenant, backlog, behind, error, .. } = outage;
         let (of_tenant, flag) = tenant
             .as_ref()
-            .map(|tenant| (format!(" for {tenant:?}"), format!(" --tenant={}", shell(tenant))))
-            .unwrap_or_default();
+            .map_or_default(|tenant| (format!(" for {tenant:?}"), format!(" --tenant={}", shell(tenant))));
         Finding::warning(
             "handler-failing",
             format!(
@@ -353,7 +352,7 @@ fn blocked_group(
         "key-blocked",
         format!(
             "{cause} of {event} block ordering keys since {}: {}{}; rows waiting: {waiting}{}",
-            keys.iter().map(|key| key.since).min().map(time).unwrap_or_default(),
+            keys.iter().map(|key| key.since).min().map_or_default(time),
             blocked.join(", "),
             if has_more { " and more" } else { "" },
             if is_complete { "" } else { " or more" },

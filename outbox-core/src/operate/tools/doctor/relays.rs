@@ -95,7 +95,7 @@ fn pauses(cx: &Context<'_, impl OutboxTools>, control: &Control) -> Vec<Finding>
             Pause::Header(header) => format!("--header {}", shell(header.as_str())),
             _ => "--all".to_owned(),
         };
-        let reason = entry.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+        let reason = entry.reason.as_ref().map_or_default(|reason| format!(": {reason}"));
         Finding::warning(
             "paused",
             format!("{} has been paused since {} by {}{reason}", entry.pause, time(entry.since), entry.by),

@@ -187,13 +187,13 @@ async fn random(event: OrderNumbered, tx: Tx, State(calls): State<Arc<Calls>>) -
     calls.call(event.number, &tx).await
 }
 
-/// Notes the rows whose INSERT has returned `Ok`. Never ends.
+/// Notes the rows whose INSERT has returned `Ok`, until it is dropped.
 async fn write_plainly(
     pool: &DatabaseConnection,
     inserted: &mut BTreeSet<i32>,
     violations: &mut Vec<String>,
 ) {
-    for number in 0.. {
+    for number in 0..i32::MAX {
         match pool.execute_unprepared(&format!("INSERT INTO effects VALUES ('plain', {number})")).await {
             Ok(_) => drop(inserted.insert(number)),
             // SQLite has no queue for writers.
