@@ -221,6 +221,7 @@ pub(super) const DIALECT: Dialect = Dialect {
         ),
         ("live_order", ""),
         ("live_key_index", "FORCE INDEX ({name:outbox_live_key})"),
+        ("unresolved_index", ""),
         // With the statistics of an empty table, MySQL estimates that all rows have the same message id. These hints follow
         // SELECT. Unlike FORCE INDEX, they don't fail if the index has another name, which relays accept.
         ("by_message", " /*+ INDEX(@ {name:outbox_message_id}) */"),

@@ -229,6 +229,7 @@ impl QuotedNames {
             (Table::Deliveries, "attempts") => "delivery_attempts",
             (Table::Deliveries, "name:outbox_live") => "name:outbox_deliveries_live",
             (Table::Deliveries, "name:outbox_live_key") => "name:outbox_deliveries_live_key",
+            (Table::Deliveries, "name:outbox_unresolved") => "name:outbox_deliveries_unresolved",
             (Table::Deliveries, "name:outbox_message_id") => "name:outbox_deliveries_message_id",
             (Table::Deliveries, "index:outbox_claim") => "index:outbox_claim_deliveries",
             (Table::Deliveries, "index:outbox_end_call") => "index:outbox_end_call_deliveries",

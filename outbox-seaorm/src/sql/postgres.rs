@@ -292,6 +292,7 @@ pub(super) const DIALECT: Dialect = Dialect {
         ("may_wait", "@ = ANY(ARRAY({waiting_names}))"),
         ("live_order", ""),
         ("live_key_index", ""),
+        ("unresolved_index", ""),
         ("by_message", ""),
         ("deliveries_by_message", ""),
         // OFFSET keeps this a lookup for each event. A plain join can begin with a scan of all deliveries.

@@ -152,6 +152,9 @@ pub(super) const DIALECT: Dialect = Dialect {
         // Selects the index of live rows. Without an order, a table that was analysed during a backlog is scanned.
         ("live_order", " ORDER BY event_type, event_version"),
         ("live_key_index", ""),
+        // For statements that don't sort by this index. Without statistics, the planner prefers the index of all finished rows,
+        // and with them, SQLite 3.54 scans the table.
+        ("unresolved_index", "INDEXED BY {name:outbox_unresolved}"),
         ("by_message", ""),
         ("deliveries_by_message", ""),
         ("join_deliveries_of", "JOIN {deliveries}"),

@@ -32,7 +32,7 @@ const BACKLOG: &str = "SELECT r.state, {bigint COUNT(DISTINCT r.message_id)} AS 
                                 WHERE finished_at IS NULL AND {same_key o.ordering_key}
                                 ORDER BY ordering_key, id LIMIT 1), 'paused') IN ('unavailable', 'paused') THEN 'waiting'
                 ELSE 'retried' END AS state
-      FROM {outbox} AS o WHERE :rows AND o.correlation_id = :run AND o.causation_id IS NULL) AS r
+      FROM {outbox} AS o :index WHERE :rows AND o.correlation_id = :run AND o.causation_id IS NULL) AS r
      GROUP BY r.state";
 
 const OF_PAGE: &str = "o.message_id >= :first AND o.message_id <= :last AND o.status <> 'dispatched'
@@ -137,7 +137,12 @@ impl CountedRows {
             Self::Unfinished => ("", ("o.finished_at IS NULL", none)),
             Self::Dead => ("", ("{unresolved o}", none)),
         };
-        store.now().with("hint", Param::Sql(hint)).with("rows", Param::All(vec![condition]))
+        let index = if matches!(self, Self::Dead) { "{unresolved_index}" } else { "" };
+        store
+            .now()
+            .with("hint", Param::Sql(hint))
+            .with("index", Param::Sql(index))
+            .with("rows", Param::All(vec![condition]))
     }
 }
 

@@ -327,12 +327,20 @@ async fn rows_that_are_finished_cost_a_list_of_others_nothing(database: &TestDat
     }
     let message = placed_many(1).remove(0);
     store_many(&subject, std::slice::from_ref(&message)).await;
+    if database.backend == Backend::Sqlite {
+        // It has no statistics until someone asks for them.
+        assert_cheap_lists(database, &message).await;
+    }
     vacuum(database).await;
     analyze(database).await;
+    assert_cheap_lists(database, &message).await;
+}
+
+async fn assert_cheap_lists(database: &TestDatabase, message: &Envelope) {
     let mut db = connect(&database.url, 1).await;
     let statements = Statements::listen(&mut db);
     let store = SeaOrmStore::new(db.clone());
-    for filter in usual_filters(&message) {
+    for filter in usual_filters(message) {
         for newest_first in [false, true] {
             let list = ListRequest { newest_first, ..ListRequest::new(&filter) };
             store.list(&list).await.unwrap();
@@ -423,7 +431,9 @@ async fn scans(db: &DatabaseConnection, sql: &str) -> i64 {
     let statement = Statement::from_string(DbBackend::Sqlite, format!("EXPLAIN QUERY PLAN {sql}"));
     let plan = db.query_all_raw(statement).await.unwrap();
     let steps: Vec<String> = plan.iter().map(|row| row.try_get("", "detail").unwrap()).collect();
-    let walks = |step: &&String| step.contains("SCAN o") && !step.contains("INDEX");
+    let walks = |step: &&String| {
+        step.contains("outbox_finished_at") || (step.contains("SCAN o") && !step.contains("INDEX"))
+    };
     let walks = steps.iter().filter(walks).count();
     i64::try_from(walks).unwrap() * i64::from(ROWS)
 }

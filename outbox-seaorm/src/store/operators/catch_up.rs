@@ -62,7 +62,7 @@ const BY_ID: &str = "{outbox} WHERE id > :after AND replay = 0";
 const CANDIDATES: &str = "SELECT id, replay FROM {outbox} {live_index} WHERE finished_at >= :since
      UNION SELECT id, replay FROM {outbox} WHERE resolved_at >= :since
      UNION SELECT id, replay FROM {outbox} {live_index} WHERE finished_at IS NULL
-     UNION SELECT d.id, d.replay FROM {outbox} AS d WHERE {unresolved d}";
+     UNION SELECT d.id, d.replay FROM {outbox} AS d {unresolved_index} WHERE {unresolved d}";
 
 /// Selects the next page of them. With `+ 0`, the planner can't use the primary key instead of their indexes.
 const NEXT_CANDIDATES: &str = "SELECT id AS wanted FROM (:candidates) AS candidates

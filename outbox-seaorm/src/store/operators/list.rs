@@ -41,7 +41,7 @@ pub(super) const LIST: &str = "SELECT o.id, o.message_id, o.event_type, o.event_
                       AND r.replay = o.replay - 1) END AS replay_of,
         (SELECT{by_message r} r.id FROM {outbox} AS r WHERE r.message_id = o.message_id AND r.event_type = o.event_type
                       AND r.replay = o.replay + 1) AS replayed_as:contents
-      FROM {outbox} AS o
+      FROM {outbox} AS o :index
      WHERE :conditions
      ORDER BY :order
      LIMIT :limit";
@@ -65,6 +65,13 @@ pub(super) enum Section {
     Live,
     Unresolved,
     Resolved,
+}
+
+impl Section {
+    /// The hint that makes a statement read this section from its index.
+    pub(super) fn index(self) -> Param {
+        Param::Sql(if self == Self::Unresolved { "{unresolved_index}" } else { "" })
+    }
 }
 
 fn sections(filter: &ListFilter, table: Table) -> &'static [Section] {
@@ -119,6 +126,7 @@ pub(in crate::store) async fn list(
         }
         let params = Params::default()
             .with("contents", Param::Sql(contents))
+            .with("index", section.index())
             .with("conditions", Param::All(conditions))
             .with("order", Param::Sql(order(*section == Section::All, request.newest_first)))
             .with("limit", i64::from(request.bounded_limit()));
@@ -221,7 +229,9 @@ async fn is_large(
         Section::Live => {
             "SELECT 1 AS one FROM {outbox} {live_index} WHERE finished_at IS NULL{live_order} LIMIT 1 OFFSET :rows"
         }
-        Section::Unresolved => "SELECT 1 AS one FROM {outbox} AS o WHERE {unresolved o} LIMIT 1 OFFSET :rows",
+        Section::Unresolved => {
+            "SELECT 1 AS one FROM {outbox} AS o {unresolved_index} WHERE {unresolved o} LIMIT 1 OFFSET :rows"
+        }
         Section::Resolved => {
             "SELECT 1 AS one FROM {outbox} WHERE resolved_at IS NOT NULL LIMIT 1 OFFSET :rows"
         }
@@ -305,6 +315,7 @@ pub(super) async fn show(store: &SeaOrmStore, id: RowId, contents: bool) -> Resu
     let failed = |error| store_error("show a row", error);
     let params = Params::default()
         .with("contents", Param::Sql(if contents { CONTENTS } else { HEADERS }))
+        .with("index", Section::All.index())
         .with("conditions", Param::All(vec![("o.id = :v", Params::default().with("v", id.0))]))
         .with("order", Param::Sql("o.id"))
         .with("limit", 1_i64);
@@ -327,6 +338,7 @@ pub(in crate::store) async fn rows_with_contents(
     let only = Params::default().with("ids", store.dialect.ids(ids.iter().copied()));
     let params = Params::default()
         .with("contents", Param::Sql(CONTENTS))
+        .with("index", Section::All.index())
         .with("conditions", Param::All(vec![("o.id {ids}", only)]))
         .with("order", Param::Sql(order(false, false)))
         .with("limit", i64::from(i32::MAX));
@@ -348,6 +360,7 @@ pub(in crate::store) async fn rows_with_contents(
 pub(super) fn of_messages(store: &SeaOrmStore, messages: &Params) -> Statement {
     let params = Params::default()
         .with("contents", Param::Sql(HEADERS))
+        .with("index", Section::All.index())
         .with("conditions", Param::All(vec![("o.message_id IN (:messages)", messages.clone())]))
         .with("order", Param::Sql(order(false, false)))
         .with("limit", i64::from(i32::MAX));

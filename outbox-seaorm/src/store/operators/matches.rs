@@ -19,7 +19,7 @@ use outbox_core::{
 use sea_orm::DbErr;
 
 const CANDIDATES: &str =
-    "SELECT o.id AS candidate FROM {outbox} AS o WHERE :conditions ORDER BY :order LIMIT :limit";
+    "SELECT o.id AS candidate FROM {outbox} AS o :index WHERE :conditions ORDER BY :order LIMIT :limit";
 
 /// Hides a filter from the planner, which would read the filter's whole index for each batch instead of the primary key.
 const AMONG: &str = "o.id {ids} AND CASE WHEN :filter THEN 1 ELSE 0 END = 1";
@@ -29,6 +29,7 @@ pub(super) async fn candidates(store: &SeaOrmStore, request: &ListRequest<'_>) -
     let mut ids = Vec::new();
     for section in cheapest_sections(store, request, at).await? {
         let params = Params::default()
+            .with("index", section.index())
             .with("conditions", Param::All(conditions(store, request, *section, at)))
             .with("order", Param::Sql(order(*section == Section::All, false)))
             .with("limit", i64::from(request.limit));
@@ -56,6 +57,7 @@ pub(super) async fn list_among(
         .with("filter", Param::All(filter));
     let params = Params::default()
         .with("contents", Param::Sql(""))
+        .with("index", Section::All.index())
         .with("conditions", Param::All(vec![(AMONG, among)]))
         .with("order", Param::Sql(order(false, false)))
         .with("limit", i64::from(i32::MAX));
