@@ -45,8 +45,14 @@ fn all_macros_work_through_a_facade() {
         compile(Path::new("pass/facade/platform.rs"), &libraries, &["--edition=2024", "--crate-type=lib"]);
     assert!(facade.status.success(), "{}", String::from_utf8_lossy(&facade.stderr));
 
-    let others = libraries.chunks(2).filter(|pair| !pair[1].starts_with("outbox_"));
-    let mut libraries: Vec<_> = others.flatten().cloned().collect();
+    // The compiler must still find them as dependencies of the facade.
+    let indirect = |pair: &[String]| match pair[1].split_once('=') {
+        Some((name, file)) if name.starts_with("outbox_") => {
+            vec!["-L".to_owned(), format!("dependency={}", Path::new(file).parent().unwrap().display())]
+        }
+        _ => pair.to_vec(),
+    };
+    let mut libraries: Vec<_> = libraries.chunks(2).flat_map(indirect).collect();
     libraries.push(format!("--extern=platform={}/libplatform.rmeta", env!("CARGO_TARGET_TMPDIR")));
     for feature in [r#"--cfg=feature="audit""#, r#"--cfg=feature="other""#] {
         let application =
