@@ -49,8 +49,12 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("amqps://{}?connection_timeout=60000", listener.local_addr().unwrap());
         let server = std::thread::spawn(move || {
-            [[0]; 2]
-                .map(|mut first| listener.accept().unwrap().0.read_exact(&mut first).map(|()| first[0]).ok())
+            let first_bytes = listener.incoming().map(|socket| {
+                let mut first = [0];
+                socket.unwrap().read_exact(&mut first).map(|()| first[0]).ok()
+            });
+            // An HTTP client of another test can still send GET to a port that its server has freed.
+            first_bytes.filter(|first| *first != Some(b'G')).take(2).collect::<Vec<_>>()
         });
         let rabbitmq = RabbitMq::new(&url).unwrap();
         let error = rabbitmq.check(&["orders".into()]).await.unwrap_err().to_string();
