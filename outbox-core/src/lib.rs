@@ -102,7 +102,7 @@ pub use relay::{
     ConfigError, DestinationErrors, HealthStatus, PassReport, Relay, RelayConfig, RelayError, RelayHandle,
     RelayHealth, Retention,
 };
-pub use risk::{SetupRisk, SetupRisks};
+pub use risk::{RiskSeverity, SetupRisk, SetupRisks};
 #[cfg(feature = "tower")]
 pub use router::{CallError, HandlerService};
 pub use router::{

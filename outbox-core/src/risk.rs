@@ -7,31 +7,68 @@ use std::{collections::BTreeSet, error::Error, fmt};
 /// rejects it, which would prevent a rollback.
 const VARIABLE: &str = "OUTBOX_ACCEPT_RISKS";
 
-/// A set-up that can lose, repeat or reorder events. A start fails until it is fixed or accepted.
+/// What a [`SetupRisk`] does to a start. The worst severity sorts first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum RiskSeverity {
+    /// The start fails. Accepting the risk wouldn't help, because nothing works with it.
+    Fatal,
+    /// The start fails, unless the risk is accepted.
+    Error,
+    /// The start logs the risk, unless it is accepted. It loses nothing, or it is only a guess.
+    Warning,
+}
+
+/// A set-up that can lose, repeat, reorder or hold up events.
 ///
-/// Its text begins with `code:subject`, which `StartOptions::accept_risk` takes, and names the fix.
+/// Its text begins with `code:subject`, which `accept_risk` and `OUTBOX_ACCEPT_RISKS` take, and ends with the fix.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SetupRisk {
     code: &'static str,
     subject: String,
-    text: String,
-    can_be_accepted: bool,
+    severity: RiskSeverity,
+    problem: String,
+    fix: String,
 }
 
 impl SetupRisk {
-    /// Creates a risk. For stores.
-    #[doc(hidden)]
-    pub fn new(code: &'static str, subject: &str, text: String) -> Self {
+    /// Creates a risk that fails a start unless it is accepted. The code consists of small letters and hyphens.
+    pub fn new(
+        code: &'static str,
+        subject: &str,
+        problem: impl Into<String>,
+        fix: impl Into<String>,
+    ) -> Self {
         // The subject has to survive a list and a shell.
         let subject = subject.replace(|c: char| !c.is_alphanumeric() && !"_-./".contains(c), "_");
-        Self { code, subject, text, can_be_accepted: true }
+        Self { code, subject, severity: RiskSeverity::Error, problem: problem.into(), fix: fix.into() }
     }
 
-    /// Marks a risk with which no relay runs, so that accepting it wouldn't help. For stores.
-    #[doc(hidden)]
+    /// Sets the severity to [`RiskSeverity::Fatal`].
     #[must_use]
     pub fn fatal(self) -> Self {
-        Self { can_be_accepted: false, ..self }
+        Self { severity: RiskSeverity::Fatal, ..self }
+    }
+
+    /// Sets the severity to [`RiskSeverity::Warning`].
+    #[must_use]
+    pub fn warning(self) -> Self {
+        Self { severity: RiskSeverity::Warning, ..self }
+    }
+
+    /// What the risk does to a start.
+    pub fn severity(&self) -> RiskSeverity {
+        self.severity
+    }
+
+    /// What was found, and its consequence.
+    pub fn problem(&self) -> &str {
+        &self.problem
+    }
+
+    /// How to remove the risk.
+    pub fn fix(&self) -> &str {
+        &self.fix
     }
 
     /// The stable name of this kind of risk, as listed in `docs/production.md`.
@@ -51,8 +88,8 @@ impl SetupRisk {
 
 impl fmt::Display for SetupRisk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let note = if self.can_be_accepted { "" } else { " (can't be accepted)" };
-        write!(f, "{}{note}: {}", self.id(), self.text)
+        let note = if self.severity == RiskSeverity::Fatal { " (can't be accepted)" } else { "" };
+        write!(f, "{}{note}: {}; {}", self.id(), self.problem, self.fix)
     }
 }
 
@@ -75,13 +112,17 @@ impl fmt::Display for SetupRisks {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("the set-up can lose, repeat or reorder events:")?;
         self.risks.iter().try_for_each(|risk| write!(f, "\n  - {risk}"))?;
-        let mut ids: Vec<_> =
-            self.risks.iter().filter(|risk| risk.can_be_accepted).map(SetupRisk::id).collect();
+        let mut ids: Vec<_> = self
+            .risks
+            .iter()
+            .filter(|risk| risk.severity != RiskSeverity::Fatal)
+            .map(SetupRisk::id)
+            .collect();
         ids.dedup();
         let Some(first) = ids.first() else { return Ok(()) };
         write!(
             f,
-            "\nFix each risk, or accept it: in your `StartOptions`, as with `.accept_risk({first:?})`, or with this \
+            "\nFix each risk, or accept it: in your `StartOptions` or your router, as with `.accept_risk({first:?})`, or with this \
              environment variable:\n{VARIABLE}={}",
             [&self.in_environment[..], &ids].concat().join(",")
         )
@@ -93,7 +134,7 @@ impl Error for SetupRisks {}
 /// The risks that the code and the environment accept, as `code:subject`.
 ///
 /// An entry that matches no risk is no error: processes share their environment, and an older build lacks newer codes.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct AcceptedRisks {
     in_code: Vec<String>,
     in_environment: Vec<String>,
@@ -124,13 +165,16 @@ impl AcceptedRisks {
 
     pub(crate) fn contains(&self, risk: &SetupRisk) -> bool {
         let id = risk.id();
-        risk.can_be_accepted
+        risk.severity != RiskSeverity::Fatal
             && self.in_code.iter().chain(&self.in_environment).any(|entry| matches(entry, &id))
     }
 
-    /// Fails if any of the risks isn't accepted.
+    /// Fails if any of the risks is neither accepted nor a warning.
     pub(crate) fn judge<'a>(&self, risks: impl Iterator<Item = &'a SetupRisk>) -> Result<(), SetupRisks> {
-        let risks: BTreeSet<_> = risks.filter(|risk| !self.contains(risk)).cloned().collect();
+        let risks: BTreeSet<_> = risks
+            .filter(|risk| risk.severity != RiskSeverity::Warning && !self.contains(risk))
+            .cloned()
+            .collect();
         if risks.is_empty() {
             return Ok(());
         }
@@ -149,7 +193,7 @@ mod tests {
     use super::*;
 
     fn risk(code: &'static str, subject: &str) -> SetupRisk {
-        SetupRisk::new(code, subject, "text".to_owned())
+        SetupRisk::new(code, subject, "problem", "fix")
     }
 
     #[test]

@@ -5,5 +5,6 @@ pub use crate::start::StartError;
 pub use outbox_core::CallError;
 pub use outbox_core::{
     CodeLocation, ConfigError, DecodeError, DestinationErrors, EventError, InvalidEventName, RelayError,
-    RouterError, RouterErrors, SetupRisk, SetupRisks, SetupWarning, StoreError, StoreErrorKind, UnknownValue,
+    RiskSeverity, RouterError, RouterErrors, SetupRisk, SetupRisks, SetupWarning, StoreError, StoreErrorKind,
+    UnknownValue,
 };

@@ -335,6 +335,7 @@ impl<C: Source, S: InboundStore + Clone> Consumer<C, S> {
         let relay = relay.map_router(|router| rereader.add_to(router));
         let receiver = Receiver {
             admission,
+            accepted: relay.router().accepted().clone(),
             health: relay.health(),
             observers: relay.observers().clone(),
             source,

@@ -20,6 +20,7 @@ use crate::{
     origin::log,
     raise::Envelope,
     relay::RelayHealth,
+    risk::AcceptedRisks,
     store::{STORE_TIMEOUT, StoreError, StoreErrorKind, with_time_limit},
     wake::wake_relays_of,
 };
@@ -50,6 +51,7 @@ pub(super) struct Receiver<C, S> {
     pub(super) reader: Reader,
     pub(super) admission: Arc<Admission>,
     pub(super) build: Build,
+    pub(super) accepted: AcceptedRisks,
     pub(super) max_unfinished: u32,
     /// The configured maximum payload size, from `Consumer::max_message_bytes`.
     pub(super) max_message_bytes: usize,

@@ -15,6 +15,7 @@ use crate::{
     event::{EventInfo, EventName, OutboxEvent, registered_events},
     handler::{OncePart, Requirement, States},
     origin::log,
+    risk::AcceptedRisks,
     router::CodeLocation,
     row::RetryPolicy,
 };
@@ -90,6 +91,8 @@ pub struct RouterBuilder {
     retries: Vec<(EventInfo, RetryPolicy, CodeLocation)>,
     pub(super) errors: Vec<RouterError>,
     inherited: Vec<String>,
+    /// The risks that the code accepts, as `code:subject`.
+    pub(crate) accepted_risks: Vec<String>,
     pub(super) recurring: Vec<Recurring>,
     ignored: BTreeMap<EventName, CodeLocation>,
     /// The functions with `#[handler]` that are registered.
@@ -224,6 +227,15 @@ impl RouterBuilder {
         self
     }
 
+    /// Accepts a [risk](crate::SetupRisk) for each relay and consumer with this router: `.accept_risk("cascades:books")`. The error of
+    /// a start has the code and the subject of each risk. In the subject, `*` stands for any characters.
+    ///
+    /// The environment variable `OUTBOX_ACCEPT_RISKS` accepts further ones, separated by commas.
+    pub fn accept_risk(mut self, risk: impl Into<String>) -> Self {
+        self.accepted_risks.push(risk.into());
+        self
+    }
+
     /// Checks the configuration and builds the router.
     ///
     /// # Errors
@@ -266,6 +278,7 @@ impl RouterBuilder {
             subscriptions,
             inherited,
             recurring,
+            accepted_risks,
             ..
         } = self.layered();
         for (entry, requirements) in &mut entries {
@@ -310,6 +323,7 @@ impl RouterBuilder {
             retired: Arc::new(retired),
             inherited: inherited.into(),
             recurring: recurring.into(),
+            accepted: Arc::new(AcceptedRisks::with_environment(&accepted_risks)),
         })
     }
 

@@ -68,10 +68,14 @@ pub(crate) async fn order_risks(publications: &[OrderedPublication]) -> Vec<Setu
             Order::Lost(reason) => reason,
         };
         let text = format!(
-            "consumers can get the ordered events of the publication {id} out of order, because {problem}. If their order \
-             doesn't matter, add `.allow_reordering({id:?})` to the router"
+            "consumers can get the ordered events of the publication {id} out of order, because {problem}"
         );
-        risks.push(SetupRisk::new("publication-order", id, text));
+        risks.push(SetupRisk::new(
+            "publication-order",
+            id,
+            text,
+            "if their order doesn't matter, accept this risk",
+        ));
     }
     risks
 }

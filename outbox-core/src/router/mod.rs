@@ -45,6 +45,7 @@ use crate::{
     handler::{Call, ErasedHandler, OncePart, States, TransactionCheck, call_and_finish},
     publish::{AnyPublication, PublicationDescriptor},
     raise::Envelope,
+    risk::AcceptedRisks,
     row::{ClaimedRow, HandlerState, RetryPolicy},
     store::{HandlerSets, Rate, delivery::Table},
 };
@@ -77,6 +78,7 @@ pub struct Router {
     /// The names of the headers that events raised by a handler inherit from the handled event.
     inherited: Arc<[String]>,
     recurring: Arc<[recurring::Recurring]>,
+    accepted: Arc<AcceptedRisks>,
 }
 
 /// One registered handler or publication.
@@ -204,6 +206,11 @@ impl Router {
 
     pub(crate) fn recurring(&self) -> &[recurring::Recurring] {
         &self.recurring
+    }
+
+    /// Returns the risks that the code and the environment accept.
+    pub(crate) fn accepted(&self) -> &AcceptedRisks {
+        &self.accepted
     }
 
     pub(crate) fn inherited(&self) -> &[String] {

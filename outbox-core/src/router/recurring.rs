@@ -32,9 +32,9 @@ pub(crate) trait Timetable: Send + Sync {
     fn is_frequent(&self) -> bool;
 
     /// Describes each part of the expression that other schedulers read differently, with the spelling to use instead.
-    fn ambiguities(&self) -> Vec<String>;
+    fn ambiguities(&self) -> Vec<(String, String)>;
 
-    /// Logs the schedule in words with its next time, and warns if other schedulers would read it differently.
+    /// Logs the schedule in words with its next time.
     fn log(&self, schedule: &str, now: DateTime<Utc>);
 }
 
@@ -67,7 +67,7 @@ impl Recurring {
         self.timetable
             .ambiguities()
             .into_iter()
-            .map(|text| SetupRisk::new("cron-ambiguous", &self.name, text))
+            .map(|(problem, fix)| SetupRisk::new("cron-ambiguous", &self.name, problem, fix))
     }
 
     pub(crate) fn message_id(&self, at: DateTime<Utc>) -> MessageId {

@@ -9,7 +9,7 @@ use super::{
 use crate::{
     event::EventName,
     handler::{Requirement, States},
-    risk::SetupRisk,
+    risk::{AcceptedRisks, SetupRisk},
     row::RetryPolicy,
 };
 use std::{
@@ -30,6 +30,7 @@ pub(crate) struct Validated {
     pub(super) retired: Arc<BTreeSet<String>>,
     pub(super) inherited: Arc<[String]>,
     pub(super) recurring: Arc<[Recurring]>,
+    pub(super) accepted: Arc<AcceptedRisks>,
 }
 
 impl Validated {
@@ -65,6 +66,7 @@ impl Validated {
             has_discovered: self.has_discovered,
             inherited: self.inherited.clone(),
             recurring,
+            accepted: self.accepted.clone(),
             retired: self.retired.clone(),
             proceed: proceed.into_iter().collect(),
         }

@@ -79,10 +79,9 @@ fn old_version(entry: &Entry, router: &Router, read: &BTreeSet<EventName>) -> Op
     let readers = names(router.of_build().filter(|other| other.readable().any(|event| event == *missed)));
     let (id, location) = (entry.name(), entry.location);
     let text = format!(
-        "{id} ({location}) takes an older type of {missed}, so it doesn't get the events of that version, which {readers} handles. \
-         Give it the newest type. If it must not get them, add `.allow_old_version({id:?})` to the router"
+        "{id} ({location}) takes an older type of {missed}, so it doesn't get the events of that version, which {readers} handles"
     );
-    Some(SetupRisk::new("old-version", id, text))
+    Some(SetupRisk::new("old-version", id, text, "give it the newest type"))
 }
 
 /// Reports events with handlers for both sources. Usually an event has one source, and one of the handlers is never called.
@@ -98,14 +97,18 @@ pub(super) fn two_sources(own: &Router, received: &Router, selection: &Selection
             .filter(reads)
             .filter(|entry| entry.publication.is_none() || !is_deliberate)
             .collect();
-        let example = local.first().and(receiving.first())?.name();
+        local.first().and(receiving.first())?;
         let text = format!(
-            "{event} reaches {} only from a broker, and {} only if this service saves it. List exactly the handlers of received \
-             events in `consume`. If the event has both sources, add `.allow_one_source({example:?})` to the router",
+            "{event} reaches {} only from a broker, and {} only if this service saves it",
             names(receiving),
             names(local)
         );
-        Some(SetupRisk::new("two-sources", event, text))
+        Some(SetupRisk::new(
+            "two-sources",
+            event,
+            text,
+            "list exactly the handlers of received events in `consume`",
+        ))
     };
     let events: BTreeSet<_> =
         received.of_build().flat_map(|entry| &entry.events).map(|event| event.event_type).collect();

@@ -131,7 +131,7 @@ macro_rules! __start_options_methods {
         ///
         /// The environment variable `OUTBOX_ACCEPT_RISKS` accepts further ones, separated by commas.
         pub fn accept_risk(mut self, risk: impl Into<String>) -> Self {
-            self.startup.accepted_risks.push(risk.into());
+            self.startup.configure_router(|router| router.accept_risk(risk));
             self
         }
 

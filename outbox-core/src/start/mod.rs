@@ -53,8 +53,6 @@ pub struct Startup<S, C> {
     pub shard: Option<String>,
     /// Whether the user has confirmed that no other shard reads the subscriptions.
     pub has_own_subscriptions: bool,
-    /// The risks that the code accepts, as `code:subject`.
-    pub accepted_risks: Vec<String>,
     /// The name that `only_handlers` has set. It replaces `config.program`.
     program: Option<String>,
     router: RouterBuilder,
@@ -95,7 +93,6 @@ impl<S, C> Default for Startup<S, C> {
             archive: None,
             shard: None,
             has_own_subscriptions: false,
-            accepted_risks: Vec::new(),
             program: None,
             router: RouterBuilder::discovering_by_default(),
             chosen: None,
@@ -204,7 +201,7 @@ impl<S: InboundStore + Clone + OutboxOperator, C: Clone> Startup<S, C> {
         if self.shard.as_ref().is_some_and(|name| name.is_empty() || name.contains(char::is_control)) {
             return Err(ConfigError::of("`shard` needs a name without control characters, such as \"eu\""));
         }
-        if let Some(mistake) = AcceptedRisks::with_environment(&self.accepted_risks).mistake() {
+        if let Some(mistake) = AcceptedRisks::with_environment(&self.router.accepted_risks).mistake() {
             return Err(ConfigError::of(&mistake));
         }
         self.final_config().validate()
@@ -258,7 +255,7 @@ impl<S: InboundStore + Clone + OutboxOperator, C: Clone> Startup<S, C> {
         let elsewhere = validated.events(Purpose::ReceivedElsewhere);
         let is_chosen = |(ids, _): &(Vec<IdPattern>, _)| runs_all || has_handler(&received, ids);
         let consumers = consumers.into_iter().filter(is_chosen);
-        let build = Build { subscriptions: self.subscriptions, accepted_risks: self.accepted_risks.clone() };
+        let build = Build { subscriptions: self.subscriptions };
         let consumers: Vec<_> = consumers
             .map(|(_, create)| {
                 create(relay_on(&stores.received, &received), elsewhere.clone(), build.clone())
@@ -272,7 +269,7 @@ impl<S: InboundStore + Clone + OutboxOperator, C: Clone> Startup<S, C> {
         let watched = watched.into_iter().flatten().filter(|_| !monitor_steps.is_empty());
         let monitor_of =
             |store: &S| monitor_steps.iter().fold(Monitor::new(store.clone()), |monitor, step| step(monitor));
-        let mut risks = RiskWatch::new(AcceptedRisks::with_environment(&self.accepted_risks));
+        let mut risks = RiskWatch::new(own.accepted().clone());
         risks.of_program = validated.risks(&own, &received);
         risks.of_program.extend(
             self.shard
@@ -299,10 +296,14 @@ impl<S: InboundStore + Clone + OutboxOperator, C: Clone> Startup<S, C> {
 fn consumer_on_shard(shard: &str) -> SetupRisk {
     let text = format!(
         "a consumer stores its events in the shard {shard}. If another shard reads the same Kafka group, queue or subscription, \
-         events are reordered and effects of `Tx` repeat. Give each shard a topic or queue of its own, and then add \
-         `.allow_consumers_on_shard()` to the options"
+         events are reordered and effects of `Tx` repeat"
     );
-    SetupRisk::new("consumer-on-shard", shard, text)
+    SetupRisk::new(
+        "consumer-on-shard",
+        shard,
+        text,
+        "give each shard a topic or queue of its own, and then accept this risk",
+    )
 }
 
 fn has_handler(router: &Router, ids: &[IdPattern]) -> bool {

@@ -136,7 +136,7 @@ mod tests {
         watch.add_check("the tables", move || {
             let found =
                 subjects.lock().clone().ok_or_else(|| StoreError::new(StoreErrorKind::Unavailable, "down"));
-            let risk = |subject| SetupRisk::new("test", subject, String::new());
+            let risk = |subject| SetupRisk::new("test", subject, "", "");
             Box::pin(async move { Ok(found?.into_iter().map(risk).collect()) })
         });
         watch

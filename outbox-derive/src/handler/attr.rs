@@ -64,7 +64,7 @@ fn advice(key: &str) -> Option<String> {
         "retry" | "retries" | "max_attempts" | "max_retries" | "backoff" => {
             "retries are set for an event, on the router: `.retry::<Event>(RetryPolicy { … })`".to_owned()
         }
-        "allow_reordering" | "circuit_by" | "formerly" | "without_slot" => {
+        "circuit_by" | "formerly" | "without_slot" => {
             format!("call the router's method `{key}` with the handler's id")
         }
         _ => return None,

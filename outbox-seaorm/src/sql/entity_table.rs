@@ -112,7 +112,7 @@ pub(super) async fn query_catalogue<'a>(
 pub(crate) async fn without_transactions<'a>(
     db: &impl ConnectionTrait,
     tables: &'a BTreeSet<EntityTable>,
-) -> Result<Vec<(&'a EntityTable, String)>, DbErr> {
+) -> Result<Vec<(&'a EntityTable, String, String)>, DbErr> {
     let backend = db.get_database_backend();
     let sql = match backend {
         DbBackend::MySql => OTHER_ENGINES,
@@ -129,7 +129,8 @@ pub(crate) async fn without_transactions<'a>(
         };
         found.push((
             table,
-            format!("table {table} is {kind}, so a change can be stored without its event; {fix}"),
+            format!("table {table} is {kind}, so a change can be stored without its event"),
+            fix,
         ));
     }
     Ok(found)

@@ -5,7 +5,7 @@ use crate::{
     consume::{InboundStore, PositionChange, Positions, Source, SourceError},
     event::MessageId,
     origin::log,
-    risk::{AcceptedRisks, SetupRisk},
+    risk::SetupRisk,
     store::StoreError,
 };
 use std::collections::BTreeSet;
@@ -19,7 +19,6 @@ const DATABASE_ID: (&str, &str) = ("outbox.database", "id");
 pub(crate) struct Build {
     /// The names of all subscriptions, also of those that other processes run.
     pub(crate) subscriptions: Vec<String>,
-    pub(crate) accepted_risks: Vec<String>,
 }
 
 impl<C: Source, S: InboundStore + Clone> Receiver<C, S> {
@@ -88,7 +87,7 @@ impl<C: Source, S: InboundStore + Clone> Receiver<C, S> {
         let former =
             others.iter().filter(|(_, partition)| repeated.contains(*partition)).map(|(other, _)| *other);
         let risk = renamed(self.source.name(), &former.collect());
-        let judged = AcceptedRisks::with_environment(&self.build.accepted_risks).judge(risk.iter());
+        let judged = self.accepted.judge(risk.iter());
         Ok(judged.map_err(SourceError::rejected)?)
     }
 }
@@ -97,11 +96,10 @@ fn renamed(name: &str, former: &BTreeSet<&str>) -> Option<SetupRisk> {
     let calls: Vec<_> = former.iter().map(|former| format!("`.formerly({former:?})`")).collect();
     let text = format!(
         "the subscription {name:?} is new, and would begin with the oldest message. These tables have received such messages under \
-         another name, and rows were purged since, so handlers would run again, also with `Tx`. If you have renamed it, add {} to \
-         the subscription",
-        calls.join(" or ")
+         another name, and rows were purged since, so handlers would run again, also with `Tx`"
     );
-    (!calls.is_empty()).then(|| SetupRisk::new("renamed-subscription", name, text))
+    let fix = format!("if you have renamed it, add {} to the subscription", calls.join(" or "));
+    (!calls.is_empty()).then(|| SetupRisk::new("renamed-subscription", name, text, fix))
 }
 
 /// Returns the id of the tables. The first consumer that needs one stores it.

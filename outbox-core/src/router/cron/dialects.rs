@@ -2,8 +2,8 @@
 
 const WEEKDAYS: [&str; 8] = ["SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT", "SUN"];
 
-/// Returns a warning for each such form in a valid expression.
-pub(super) fn warnings(expression: &str) -> Vec<String> {
+/// Returns the problem and the fix for each such form in a valid expression.
+pub(super) fn ambiguities(expression: &str) -> Vec<(String, String)> {
     let fields: Vec<_> = expression.split_whitespace().collect();
     let [.., day, _, weekday] = fields[..] else { return Vec::new() };
     // Five fields without `?` are the cron of Unix, which has our numbers.
@@ -11,7 +11,7 @@ pub(super) fn warnings(expression: &str) -> Vec<String> {
     both_days(day, weekday).into_iter().chain(numbered(weekday).filter(|_| may_be_quartz)).collect()
 }
 
-fn both_days(day: &str, weekday: &str) -> Option<String> {
+fn both_days(day: &str, weekday: &str) -> Option<(String, String)> {
     let is_any = |field: &str| matches!(field.split(',').next(), Some("*" | "?"));
     if is_any(day) || is_any(weekday) || weekday.starts_with('+') {
         return None;
@@ -24,18 +24,20 @@ fn both_days(day: &str, weekday: &str) -> Option<String> {
         }
         _ => format!("`+{named}` as the weekday"),
     };
-    Some(format!(
-        "the schedule fires on the days {day}, and also on each {named}. Spring and tokio-cron-scheduler fire only if both match; for that, write {spelling}. If you mean either, declare two schedules"
-    ))
+    let problem = format!(
+        "the schedule fires on the days {day}, and also on each {named}. Spring and tokio-cron-scheduler fire only if both match"
+    );
+    Some((problem, format!("for that, write {spelling}. If you mean either, declare two schedules")))
 }
 
-fn numbered(weekday: &str) -> Option<String> {
+fn numbered(weekday: &str) -> Option<(String, String)> {
     let ours = with_names(weekday, 0).filter(|named| named != weekday && weekday != "1-7")?;
     // Quartz has no weekday 0.
     let quartz = with_names(weekday, 1)?;
-    Some(format!(
-        "the weekday {weekday} means `{ours}` here, where Sunday is 0, but `{quartz}` in Quartz, where Sunday is 1; write the one that you mean"
-    ))
+    let problem = format!(
+        "the weekday {weekday} means `{ours}` here, where Sunday is 0, but `{quartz}` in Quartz, where Sunday is 1"
+    );
+    Some((problem, "write the one that you mean".to_owned()))
 }
 
 /// Replaces the numbers of weekdays by their names, given the number of Sunday. Returns `None` if a number has no name.
@@ -72,14 +74,14 @@ mod tests {
             ("0 0 9 ? * 6L", "`FRIL` in Quartz", "0 0 9 ? * FRIL"),
             ("0 9 ? * 1,2-6/2", "`SUN,MON-FRI/2` in Quartz", "0 9 ? * SUN,MON-FRI/2"),
         ] {
-            let found = warnings(expression);
-            assert!(found.len() == 1 && found[0].contains(spelling), "{expression}: {found:?}");
+            let found = ambiguities(expression);
+            assert!(found.len() == 1 && format!("{found:?}").contains(spelling), "{expression}: {found:?}");
             assert_eq!(CronTimetable::parse(rewritten, "UTC").err(), None);
-            assert_eq!(warnings(rewritten), [""; 0], "{rewritten}");
+            assert_eq!(ambiguities(rewritten), [], "{rewritten}");
         }
         for plain in ["0 9 * * 1-5", "0 0 9 * * 0", "0 0 9 1 * ?", "0 0 9 * * */2", "@weekly", "0/5 * * * *"]
         {
-            assert_eq!(warnings(plain), [""; 0], "{plain}");
+            assert_eq!(ambiguities(plain), [], "{plain}");
         }
     }
 }

@@ -107,12 +107,12 @@ pub(crate) async fn duplicate_names(
     let risk = |(name, tables): (&str, BTreeSet<String>)| {
         let text = format!(
             "the tables {} have the same `name` {name:?} for their events, so their rows with equal keys block \
-             each other, and `erase` deletes the events of both. Give each table its own name, but let its events finish before \
-             that deploy, because the name is part of their ordering key. Old events keep the old name, so use both names for \
-             `erase`",
+             each other, and `erase` deletes the events of both",
             Vec::from_iter(tables).join(", ")
         );
-        SetupRisk::new("duplicate-name", name, text)
+        let fix = "give each table its own name, but let its events finish before that deploy, because the name is part of their \
+                   ordering key. Old events keep the old name, so use both names for `erase`";
+        SetupRisk::new("duplicate-name", name, text, fix)
     };
     Ok(by_name.into_iter().filter(|(_, tables)| tables.len() > 1).map(risk).collect())
 }
@@ -126,17 +126,17 @@ pub(crate) async fn table_risks(db: &impl ConnectionTrait) -> Result<Vec<SetupRi
     let checked: BTreeSet<_> = checked.map(|entity| (entity.table)()).collect();
     for (table, keys) in cascades::read(db, &checked).await? {
         let text = format!(
-            "these foreign keys change rows of the `#[on_save]` entity {table} without an event: {}. Before you delete a parent, \
-             write its children with `delete_with_events` or `update_with_events`. `cascade_delete` does that only for \
-             the relations that the parent's model declares, and clears a nullable key instead of deleting its row. After \
-             that, or if you need no such events, add `accept_cascades` to the child's `#[on_save]`",
+            "these foreign keys change rows of the `#[on_save]` entity {table} without an event: {}",
             Vec::from_iter(keys).join(", ")
         );
-        risks.push(SetupRisk::new("cascades", &table.to_string(), text));
+        let fix = "before you delete a parent, write its children with `delete_with_events` or `update_with_events`. \
+                   `cascade_delete` does that only for the relations that the parent's model declares, and clears a nullable key \
+                   instead of deleting its row. After that, or if you need no such events, accept this risk";
+        risks.push(SetupRisk::new("cascades", &table.to_string(), text, fix));
     }
     let saved: BTreeSet<_> = saved_tables().map(|saved| saved.table).collect();
-    for (table, problem) in without_transactions(db, &saved).await? {
-        risks.push(SetupRisk::new("table-unsafe", &table.to_string(), problem));
+    for (table, problem, fix) in without_transactions(db, &saved).await? {
+        risks.push(SetupRisk::new("table-unsafe", &table.to_string(), problem, fix));
     }
     Ok(risks)
 }

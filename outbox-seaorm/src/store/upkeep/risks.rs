@@ -38,7 +38,12 @@ pub(crate) async fn find(store: SeaOrmStore, scope: RiskScope) -> Result<Vec<Set
 }
 
 fn as_risk(problem: &SetupProblem) -> Option<SetupRisk> {
-    let risk = SetupRisk::new(problem.code, &problem.subject, problem.to_string());
+    let risk = SetupRisk::new(
+        problem.code,
+        &problem.subject,
+        format!("{}, so {}", problem.what, problem.why),
+        &problem.fix,
+    );
     match problem.impact {
         Impact::Fatal => Some(risk.fatal()),
         Impact::Unhealthy | Impact::Risk => Some(risk),
