@@ -105,9 +105,7 @@ pub use relay::{
 pub use risk::{RiskSeverity, SetupRisk, SetupRisks};
 #[cfg(feature = "tower")]
 pub use router::{CallError, HandlerService};
-pub use router::{
-    CircuitPolicy, CodeLocation, Router, RouterBuilder, RouterError, RouterErrors, SetupWarning,
-};
+pub use router::{CircuitPolicy, CodeLocation, Router, RouterBuilder, RouterError, RouterErrors};
 pub use row::{DeadLetter, ErrorClass, OutboxRow, RetryPolicy, RowId, Status, UnknownValue};
 pub use stop_signal::stop_signal;
 pub use store::{OutboxStore, StoreError, StoreErrorKind};

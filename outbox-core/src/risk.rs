@@ -93,6 +93,20 @@ impl fmt::Display for SetupRisk {
     }
 }
 
+/// What a store checks for risks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RiskScope {
+    /// Its own tables, and their server.
+    Tables {
+        /// Whether the check may repair what it finds.
+        repairs: bool,
+        /// Whether this process delivers from the tables. Otherwise only the risks that concern saves count.
+        delivers: bool,
+    },
+    /// The application's entities that are saved with events.
+    Entities,
+}
+
 /// All risks of a set-up that weren't accepted. Its text ends with the line that accepts them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SetupRisks {

@@ -40,13 +40,14 @@ pub use crate::{
     printed::{code, code_parts, key_list, one_line, prose, shell, visible},
     publish::{cached::Cached, cloud_event::outgoing, dial::connect_to_any},
     raise::{ReceiverIds, buffer::LastSave, transaction_outcome::*},
+    risk::RiskScope,
     router::HandlerDescriptor,
     row::{
         AttemptOutcome, FailedAttempt, Failure, HandlerReport, Isolation, LeaseToken, MAX_ERROR_CHARS,
         NOT_CALLED, Recovered, Recovery, SKIPPED, TOO_LATE, Transition, decide, decide_unreadable, isolation,
         key_order, last_error,
     },
-    start::{Assembled, Startup, Stores},
+    start::{Assembled, Preparation, Startup, Stores},
     store::{
         Announcement, BLOCKED, BackfillDefinition, Behind, CLOCK_TOLERANCE, ClaimRequest, Claimed, Consent,
         Control, EffectChange, Ended, JUST_CLAIMED, LockedRow, MAX_CANDIDATES, Mark, MarkReport, MarksHeldUp,

@@ -38,8 +38,8 @@ pub use outbox_core::{
     Lag, MessageContext, MessageId, Monitor, OrderingPolicy, OutboxOperator, OutboxRow, OutboxStore,
     OutboxTools, PassReport, Payload, PayloadSchemas, Raisable, Relay, RelayConfig, RelayError, RelayHandle,
     RelayHealth, Requirement, ResultExt, Retention, RetryPolicy, RiskSeverity, Router, RouterBuilder,
-    RouterError, RouterErrors, RowId, Scheduled, SetupRisk, SetupRisks, SetupWarning, State, Status, Step,
-    StepCall, StoreError, StoreErrorKind, UnknownValue, Unordered, Upcast, consume, doctor, observe, operate,
+    RouterError, RouterErrors, RowId, Scheduled, SetupRisk, SetupRisks, State, Status, Step, StepCall,
+    StoreError, StoreErrorKind, UnknownValue, Unordered, Upcast, consume, doctor, observe, operate,
     publish::{self, Publication},
     registered_events, sensitive, stop_signal, trace, wake_relays,
 };

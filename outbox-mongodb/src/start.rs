@@ -8,9 +8,9 @@ use mongodb::{
 #[cfg(feature = "testing")]
 use outbox_core::testing::TestRelay;
 use outbox_core::{
-    OutboxTools, RelayError, RelayHandle, RouterBuilder, RouterErrors, SetupRisks, SetupWarning, StoreError,
+    OutboxTools, RelayError, RelayHandle, RouterBuilder, RouterErrors, SetupRisk, SetupRisks, StoreError,
     consume::ConsumerError,
-    spi::{Assembled, Startup, Stores, log},
+    spi::{Assembled, Preparation, Startup, Stores, log},
 };
 use std::fmt;
 
@@ -122,9 +122,16 @@ impl StartOptions {
     pub fn warnings(
         self,
         store: &MongoStore,
-    ) -> impl Future<Output = Result<Vec<SetupWarning>, StartError>> + Send + use<> {
+    ) -> impl Future<Output = Result<Vec<SetupRisk>, StartError>> + Send + use<> {
         let store = store.clone();
-        Box::pin(async move { Ok(self.shared_pool().assemble(&store, false)?.check_risks().await?.warnings) })
+        Box::pin(async move {
+            Ok(self
+                .shared_pool()
+                .assemble(&store, false)?
+                .check_risks(Preparation::Inspect)
+                .await?
+                .warnings())
+        })
     }
 
     /// Creates the collections, and returns a relay that a test controls, with the same handlers, states, settings and observers as
@@ -178,7 +185,7 @@ impl StartOptions {
             let result = store.received().migrate().await;
             assembled.check_received_migration(result).map_err(StartError::Migration)?;
         }
-        Ok(assembled.check_risks().await?)
+        Ok(assembled.check_risks(Preparation::Run).await?)
     }
 
     fn assemble(self, store: &MongoStore, is_sharded: bool) -> Result<Assembled<MongoStore>, StartError> {

@@ -5,6 +5,5 @@ pub use crate::start::StartError;
 pub use outbox_core::CallError;
 pub use outbox_core::{
     CodeLocation, ConfigError, DecodeError, DestinationErrors, EventError, InvalidEventName, RelayError,
-    RiskSeverity, RouterError, RouterErrors, SetupRisk, SetupRisks, SetupWarning, StoreError, StoreErrorKind,
-    UnknownValue,
+    RiskSeverity, RouterError, RouterErrors, SetupRisk, SetupRisks, StoreError, StoreErrorKind, UnknownValue,
 };

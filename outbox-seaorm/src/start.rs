@@ -4,22 +4,16 @@ use crate::{
     backfill::{self, Backfill},
     connection::is_same_pool,
     handler_pool::HandlerPool,
-    save::on_save::{duplicate_names, table_risks},
-    setup::temporary_folder,
     sql::names::TableNames,
-    store::{
-        SeaOrmStore,
-        control::backfills::BackfillFeed,
-        upkeep::risks::{self, RiskScope},
-    },
+    store::{SeaOrmStore, control::backfills::BackfillFeed},
 };
 #[cfg(feature = "testing")]
 use crate::{connection::MemoryDatabaseGuard, testing::TestRelay};
 use outbox_core::{
-    Relay, RelayError, RelayHandle, RouterBuilder, RouterErrors, SetupRisks, SetupWarning, StoreError,
+    Relay, RelayError, RelayHandle, RouterBuilder, RouterErrors, SetupRisk, SetupRisks, StoreError,
     StoreErrorKind,
     consume::ConsumerError,
-    spi::{Assembled, Startup, Stores},
+    spi::{Assembled, Preparation, Startup, Stores},
 };
 use sea_orm::{ConnectionTrait, DatabaseConnection, DbErr};
 use std::{fmt, future::Future};
@@ -195,10 +189,10 @@ impl StartOptions {
     pub fn warnings(
         self,
         db: &DatabaseConnection,
-    ) -> impl Future<Output = Result<Vec<SetupWarning>, StartError>> + Send + use<> {
+    ) -> impl Future<Output = Result<Vec<SetupRisk>, StartError>> + Send + use<> {
         let db = db.clone();
         Box::pin(async move {
-            Ok(self.shared_pool().without_migration().prepare(&db, Preparation::Inspect).await?.warnings)
+            Ok(self.shared_pool().without_migration().prepare(&db, Preparation::Inspect).await?.warnings())
         })
     }
 
@@ -324,13 +318,7 @@ impl StartOptions {
             let unknown = backfill.unknown_receiver(&mut assembled).await.map_err(RelayError::from)?;
             unknown.map_or(Ok(()), |text| Err(StartError::Backfill(text)))?;
         }
-        for problem in temporary_folder(db).await.unwrap_or_default() {
-            assembled.warnings.push(SetupWarning::new(problem.code, problem.to_string()));
-        }
-        if !db.is_mock_connection() {
-            add_risk_checks(&mut assembled, stores, tables, preparation);
-        }
-        Ok(assembled.check_risks().await?)
+        Ok(assembled.check_risks(preparation).await?)
     }
 
     /// The tables of received events. Without consumers, they are never used.
@@ -345,44 +333,6 @@ impl StartOptions {
             StoreError::new(StoreErrorKind::Setup, text)
         })
     }
-}
-
-/// What a process is prepared for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Preparation {
-    /// It runs what its options describe.
-    Run,
-    /// It only reports what a run would meet, and repairs nothing.
-    Inspect,
-    /// It saves, and has a relay that it may never run.
-    Save,
-}
-
-fn add_risk_checks(
-    assembled: &mut Assembled<SeaOrmStore>,
-    Stores { own, received, .. }: Stores<SeaOrmStore, DatabaseConnection>,
-    tables: TableNames,
-    preparation: Preparation,
-) {
-    let repairs = preparation == Preparation::Run;
-    let may_deliver = preparation != Preparation::Save;
-    let scope = RiskScope { repairs, delivers: may_deliver && assembled.runs_relay };
-    let store = own.clone();
-    assembled.add_risk_check("the outbox's tables", move || risks::find(store.clone(), scope));
-    if may_deliver && assembled.runs_consumers() {
-        let scope = RiskScope { repairs, delivers: true };
-        assembled
-            .add_risk_check("the tables of received events", move || risks::find(received.clone(), scope));
-    }
-    let store = own.clone();
-    assembled.add_risk_check("the names of entities", move || {
-        let store = store.clone();
-        async move { risks::unless_skipped(&store, duplicate_names(&store.db, tables).await) }
-    });
-    assembled.add_risk_check("the tables of entities", move || {
-        let store = own.clone();
-        async move { risks::unless_skipped(&store, table_risks(&store.db).await) }
-    });
 }
 
 /// Adds the tasks that send and receive wake-ups. They log their errors, after which relays still poll.

@@ -51,7 +51,8 @@ async fn risks(options: StartOptions) -> String {
 
 async fn is_refused(publication: Publication<impl Publisher>, reason: &str) {
     let text = risks(options(publication)).await;
-    let parts = ["publication-order:broker.parcels", reason, r#".allow_reordering("broker.parcels")"#];
+    let parts =
+        ["publication-order:broker.parcels", reason, r#".accept_risk("publication-order:broker.parcels")"#];
     assert!(parts.iter().all(|part| text.contains(part)), "{reason}: {text}");
 }
 
@@ -73,7 +74,10 @@ async fn ordered_events_need_one_topic_exchange_or_queue() {
         is_refused(new(), r#""tests-parcels.packed", "tests-parcels.sent""#).await;
         passes(new().to("parcels")).await;
         passes(new().to_each(|_| "parcels".into())).await;
-        assert_eq!(risks(options(new()).router(|router| router.allow_reordering("broker.*"))).await, "");
+        assert_eq!(
+            risks(options(new()).router(|router| router.accept_risk("publication-order:broker.*"))).await,
+            ""
+        );
         assert_eq!(risks(options(new()).accept_risk("publication-order:broker.parcels")).await, "");
         let producer = options(new()).without_relay().start(&connect("sqlite::memory:", 1).await).await;
         producer.unwrap().shutdown().await.unwrap();

@@ -3,7 +3,7 @@
 use crate::conformance::Time;
 use async_trait::async_trait;
 use outbox_core::{
-    EventName, MessageId, OutboxRow, OutboxStore, RowId, StoreError, StoreErrorKind,
+    EventName, MessageId, OutboxRow, OutboxStore, RowId, SetupRisk, StoreError, StoreErrorKind,
     operate::{Purge, PurgeReport},
     spi::{
         Announcement, Canceller, ClaimRequest, Claimed, Control, Mark, MarkReport, Origin, OutboxName,
@@ -15,7 +15,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicUsize, Ordering::SeqCst},
     },
     time::Duration,
@@ -26,6 +26,7 @@ use std::{
 #[allow(missing_docs)] // Named after the store's methods.
 pub enum Asked<'a> {
     Check,
+    Risks,
     Claim,
     /// The rows were claimed.
     Claimed,
@@ -54,6 +55,7 @@ impl Asked<'_> {
     pub fn name(self) -> &'static str {
         match self {
             Self::Check => "check",
+            Self::Risks => "risks",
             Self::Claim => "claim",
             Self::Claimed => "claimed",
             Self::ClaimOrdered => "claim-ordered",
@@ -85,6 +87,7 @@ pub struct Interposed<S> {
     always_has_rows: bool,
     checks_take: Duration,
     max_routes: Arc<AtomicUsize>,
+    risks: Arc<Mutex<Vec<SetupRisk>>>,
 }
 
 impl<S> Interposed<S> {
@@ -102,6 +105,7 @@ impl<S> Interposed<S> {
             always_has_rows: false,
             checks_take: Duration::ZERO,
             max_routes: Arc::default(),
+            risks: Arc::default(),
         }
     }
 
@@ -130,6 +134,12 @@ impl<S> Interposed<S> {
     #[must_use]
     pub fn with_slow_checks(self) -> Self {
         Self { checks_take: Duration::from_millis(300), ..self }
+    }
+
+    /// Lets each check for risks also find those that are in this list at the time.
+    #[must_use]
+    pub fn with_risks(self, risks: Arc<Mutex<Vec<SetupRisk>>>) -> Self {
+        Self { risks, ..self }
     }
 
     /// Returns the most event types that a claim or a recovery has requested since the last call.
@@ -288,8 +298,9 @@ impl<S: OutboxStore> OutboxStore for Interposed<S> {
         self.store.check_setup().await
     }
 
-    async fn warn_of_setup(&self) {
-        self.store.warn_of_setup().await;
+    async fn risks(&self, scope: outbox_core::spi::RiskScope) -> Result<Vec<SetupRisk>, StoreError> {
+        let found = self.ask(Asked::Risks).await?.risks(scope).await?;
+        Ok([found, self.risks.lock().unwrap().clone()].concat())
     }
 
     async fn check_states(&self, states: &States) -> Result<(), StoreError> {

@@ -86,7 +86,9 @@ async fn a_consumer_on_a_shard_is_refused() {
         || options().consume(MemoryBroker::default().subscribe("shop", "orders"), ["ledger.book"]);
     let refusal = consuming().shard("eu").start(&db).await.unwrap_err().to_string();
     assert!(refusal.contains("consumer-on-shard:eu"), "{refusal}");
-    for quiet in [consuming(), options().shard("eu"), consuming().shard("eu").allow_consumers_on_shard()] {
+    for quiet in
+        [consuming(), options().shard("eu"), consuming().shard("eu").accept_risk("consumer-on-shard:eu")]
+    {
         assert_eq!(quiet.warnings(&db).await.unwrap(), []);
     }
     assert!(options().shard("").start(&db).await.unwrap_err().to_string().contains("needs a name"));

@@ -56,7 +56,9 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     let publication = Publication::new("aws.orders", EventBridge::new(bus)).events("orders.*").to("default");
     // EventBridge keeps no order, so a start with ordered events fails unless you accept that.
-    let relay = start_with(&db, |router| router.publish(publication).allow_reordering("aws.orders")).await?;
+    let relay =
+        start_with(&db, |router| router.publish(publication).accept_risk("publication-order:aws.orders"))
+            .await?;
 
     // What the other service receives. A `Consumer` reads it with `Sqs::subscribe`.
     let received = sqs.receive_message().queue_url(&queue).wait_time_seconds(20).send().await?;

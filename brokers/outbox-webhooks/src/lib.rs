@@ -171,7 +171,7 @@ impl<S: InboundStore + Clone, E: Endpoints> Webhooks<S, E> {
             .publish(publication)
             .on(SEND, send)
             .circuit_by(SEND, |message| message.header(request::ENDPOINT).map(str::to_owned))
-            .allow_reordering(SEND)
+            .accept_risk(format!("reordering:{SEND}"))
             .without_slot(SEND)
             .fail_at_most(SEND, give_up_after, request::age)
             .timeout(SEND, limit))

@@ -269,8 +269,16 @@ impl<C: Source, S: InboundStore + Clone> Consumer<C, S> {
                 return Ok(());
             }
             let (attempted, first_attempt) = oneshot::channel();
-            let receiving =
-                relay.store().origin().scope(receiver.run(stopped, on_start.is_some().then_some(attempted)));
+            let attempted = on_start.is_some().then_some(attempted);
+            let receiving = relay.store().origin().scope(async {
+                let mut stopped = stopped;
+                tokio::select! {
+                    biased;
+                    () = relay.risk_gate().opened() => {}
+                    _ = stopped.wait_for(|stop| *stop) => return Ok(()),
+                }
+                receiver.run(stopped, attempted).await
+            });
             let (result, ()) = tokio::join!(receiving, report_start(first_attempt, on_start));
             stop.send_replace(true);
             result
@@ -286,7 +294,10 @@ impl<C: Source, S: InboundStore + Clone> Consumer<C, S> {
             done = work => done,
             () = shutdown => unreachable!("it never ends"),
         };
-        handled?;
+        handled.map_err(|error| match error {
+            RelayError::Risks(risks) => ConsumerError::Risks(risks),
+            error => error.into(),
+        })?;
         outcome.map_err(|error| {
             if let SourceError::Rejected(cause) = &error
                 && let Some(risks) = cause.downcast_ref::<SetupRisks>()

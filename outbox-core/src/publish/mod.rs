@@ -133,7 +133,8 @@ pub trait Publisher: Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// The broker can't be queried. The process then starts, and repeats the call every minute.
+    /// The broker can't be queried. The process then starts, and the publication waits until a call has succeeded. After
+    /// [`PublishError::Rejected`], messages are published without this check.
     fn order_of(&self, destinations: &[String]) -> impl Future<Output = Result<Order, PublishError>> + Send {
         std::future::ready(Ok(Order::of_each(destinations)))
     }

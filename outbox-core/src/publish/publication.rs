@@ -229,6 +229,8 @@ impl<P: Publisher> Publication<P> {
 pub(crate) trait AnyPublication: Send + Sync {
     fn describe(&self) -> PublicationDescriptor;
 
+    fn publisher_type(&self) -> std::any::TypeId;
+
     fn has_several_destinations(&self) -> bool;
 
     /// Returns the topic, exchange or subject of a message, before the user's `encode` function can change it.
@@ -253,6 +255,10 @@ pub(crate) trait AnyPublication: Send + Sync {
 type OrderFuture<'a> = Pin<Box<dyn Future<Output = Result<Order, PublishError>> + Send + 'a>>;
 
 impl<P: Publisher> AnyPublication for Publication<P> {
+    fn publisher_type(&self) -> std::any::TypeId {
+        std::any::TypeId::of::<P>()
+    }
+
     fn has_several_destinations(&self) -> bool {
         match self.destination {
             Destination::Event => {

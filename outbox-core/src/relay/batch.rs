@@ -29,7 +29,8 @@ pub(super) fn batching(shared: &RelayShared, task: &RowTask) -> Option<Batching>
         return fits.then_some(Batching { handler, min_rows: 2, max_rows, mixes_keys: true });
     }
     let publication = entry.publication.as_ref()?;
-    let keeps_order = catch_panic(|| publication.keeps_order()).unwrap_or(false);
+    let keeps_order =
+        !entry.awaits_order_check() && catch_panic(|| publication.keeps_order()).unwrap_or(false);
     keeps_order.then_some(Batching {
         handler,
         min_rows: MIN_PUBLISHED_RUN,

@@ -33,9 +33,11 @@ mod peers;
 mod pump;
 mod rate_limit;
 mod report;
+mod risk_watch;
 mod row;
 mod run;
 mod run_order;
+mod serve;
 mod shared;
 mod shutdown;
 mod span;
@@ -49,6 +51,7 @@ pub use config::{ConfigError, RelayConfig, Retention};
 pub use destinations::DestinationErrors;
 pub use health::{HealthStatus, RelayHealth};
 pub use report::PassReport;
+pub(crate) use risk_watch::{RiskGate, RiskWatch};
 pub use spawned::RelayHandle;
 #[cfg(feature = "testing")]
 pub(crate) use spawned::run_all;
@@ -56,32 +59,18 @@ pub(crate) use spawned::{Started, Task, spawn_all};
 
 use crate::{
     observe::{Observed, Observers, dead_letter_observer},
-    origin::log,
+    risk::SetupRisks,
     router::Router,
     row::DeadLetter,
-    store::{
-        Control, LOCK_TIMEOUT, OutboxStore, RegistryUpdate, STORE_TIMEOUT, StoreError, StoreErrorKind,
-        with_time_limit,
-    },
-    tuning::FINAL_WRITE_TIMEOUT,
+    store::{Control, LOCK_TIMEOUT, OutboxStore, RegistryUpdate, StoreError, with_time_limit},
 };
 use chrono::{DateTime, Utc};
-use gate::Gates;
-use in_flight::RecoverySchedule;
-use leases::Leases;
-use log::log_start;
-use outage::OutageBackoff;
-use peers::Peers;
-use pump::Pump;
-use shared::RelayShared;
 use shutdown::Shutdown;
 use std::{
     fmt,
     future::{Future, pending},
     sync::Arc,
 };
-use tokio::{sync::watch, time::timeout};
-use upkeep::{CHECK_SETUP, Schedules, Upkeep};
 
 /// Delivers rows of the outbox to their handlers.
 ///
@@ -105,6 +94,7 @@ pub struct Relay<S: ?Sized> {
     config: RelayConfig,
     health: RelayHealth,
     observers: Observers,
+    risk_gate: RiskGate,
 }
 
 /// A relay couldn't start or was aborted, or a single pass failed.
@@ -118,6 +108,9 @@ pub enum RelayError {
     /// reorder events.
     #[error("the relay's store failed: {0}")]
     Store(#[from] StoreError),
+    /// The set-up has risks that aren't accepted.
+    #[error(transparent)]
+    Risks(#[from] SetupRisks),
     /// Publications have destinations that are missing or could lose messages.
     #[error(transparent)]
     Destinations(#[from] DestinationErrors),
@@ -151,9 +144,8 @@ impl<S: OutboxStore> Relay<S> {
     /// Creates a relay with the default [`RelayConfig`]. Applications usually call the `start` of their store's crate, which also
     /// creates the tables and the pools.
     pub fn new(store: S, router: Router) -> Self {
-        let config = RelayConfig::default();
-        let health = RelayHealth::default();
-        Self { store: Arc::new(store), router, config, health, observers: Observers::default() }
+        let (config, health, observers, risk_gate) = Default::default();
+        Self { store: Arc::new(store), router, config, health, observers, risk_gate }
     }
 
     /// Replaces the configuration, which is validated when the relay starts.
@@ -182,6 +174,18 @@ impl<S: OutboxStore> Relay<S> {
 
     pub(crate) fn with_observers(self, observers: Observers) -> Self {
         Self { observers, ..self }
+    }
+
+    pub(crate) fn with_risk_gate(self, risk_gate: RiskGate) -> Self {
+        Self { risk_gate, ..self }
+    }
+
+    pub(crate) fn risk_gate(&self) -> &RiskGate {
+        &self.risk_gate
+    }
+
+    pub(crate) fn dyn_store(&self) -> Arc<dyn OutboxStore> {
+        self.store.clone()
     }
 
     #[cfg(feature = "testing")]
@@ -224,8 +228,8 @@ impl<S: OutboxStore> Relay<S> {
     ///
     /// # Errors
     ///
-    /// Only at the start: the configuration is invalid, the database can't be reached, its tables aren't usable, a
-    /// publication has a destination that is missing or could lose messages, a function with `#[handler]` was
+    /// Only at the start: the configuration is invalid, the database can't be reached, its tables aren't usable, the set-up
+    /// has a [risk](crate::SetupRisk) that the router doesn't accept, a publication has a destination that is missing or could lose messages, a function with `#[handler]` was
     /// forgotten in the router, or a handler's former id doesn't fit the registry.
     ///
     /// # Cancel safety
@@ -310,126 +314,12 @@ impl<S: OutboxStore> Relay<S> {
             config: self.config.clone(),
             health: self.health.clone(),
             observers: self.observers.clone(),
+            risk_gate: self.risk_gate.clone(),
         }
     }
 }
 
 type Boxed<T> = std::pin::Pin<Box<dyn Future<Output = T> + Send>>;
-
-// A future is compiled in the crate that boxes or awaits it, so boxing here shortens the builds of applications. The
-// boxes also keep the caller's future small.
-impl Relay<dyn OutboxStore> {
-    fn boxed_serve(
-        self,
-        shutdown: Shutdown,
-        started: Box<dyn FnOnce() + Send>,
-    ) -> Boxed<Result<(), RelayError>> {
-        Box::pin(self.store.origin().scope(async move { self.serve(shutdown, started).await }))
-    }
-
-    fn boxed_pass(self, now: Option<DateTime<Utc>>) -> Boxed<Result<PassReport, RelayError>> {
-        Box::pin(self.store.origin().scope(async move { self.make_pass(now).await }))
-    }
-
-    async fn serve(&self, mut shutdown: Shutdown, started: impl FnOnce()) -> Result<(), RelayError> {
-        let starting = async {
-            let (peers, control) = self.start(None).await?;
-            destinations::check(&self.router).await?;
-            peers.join(&control).await?;
-            Ok::<_, RelayError>(peers)
-        };
-        let result = tokio::select! {
-            biased;
-            result = starting => result,
-            () = shutdown.overdue() => return Ok(()),
-        };
-        // Log the error, because a caller that spawns the relay may never check its result.
-        let peers = result.inspect_err(|error| {
-            log!(error, relay = self.config.name, %error, "the relay can't start, so it delivers nothing");
-        })?;
-        log_start(&peers.shared().name, &self.router);
-        let _running = self.health.started();
-        started();
-        let (stop, stopped) = watch::channel(false);
-        let upkeep = Upkeep::new(&peers);
-        let work = async {
-            Pump::new(&peers, RecoverySchedule::at_startup(self.config.lease, self.config.poll_max))
-                .serve(&mut shutdown)
-                .await;
-            stop.send_replace(true);
-            // The upkeep finishes what it is writing, unless the database doesn't respond.
-            tokio::time::sleep(FINAL_WRITE_TIMEOUT).await;
-        };
-        tokio::select! {
-            biased;
-            () = Box::pin(upkeep.run(stopped)) => {}
-            () = work => {}
-        }
-        Ok(())
-    }
-
-    async fn make_pass(&self, now: Option<DateTime<Utc>>) -> Result<PassReport, RelayError> {
-        let (peers, control) = self.start(now).await?;
-        peers.register_for_pass(control).await?;
-        let (_, occurrences) = Box::pin(Schedules::new(None).store_occurrences(&peers)).await;
-        let mut pump = Pump::new(&peers, RecoverySchedule::new(self.config.lease));
-        let upkeep = Upkeep::new(&peers);
-        let is_abandoned = peers.plan().has_abandoned_catch_up;
-        let caught_up = if is_abandoned { Box::pin(upkeep.finish_abandoned()).await } else { Ok(()) };
-        let (_stop, stopped) = watch::channel(false);
-        let report = tokio::select! {
-            biased;
-            report = pump.pass() => report?,
-            () = upkeep.renew_leases(stopped) => unreachable!("the sender lives as long as this pass"),
-        };
-        drop(timeout(STORE_TIMEOUT, self.store.warn_of_setup()).await);
-        // These errors are returned last, so that a failing schedule or catch-up delays no event.
-        occurrences?;
-        caught_up?;
-        Ok(report)
-    }
-
-    /// Validates the configuration, the router and the store, and builds the relay's shared state.
-    async fn start(&self, now: Option<DateTime<Utc>>) -> Result<(Arc<Peers>, Control), RelayError> {
-        self.config.validate()?;
-        with_time_limit(LOCK_TIMEOUT, self.store.check()).await?;
-        let forgotten = self.router.forgotten_handlers();
-        if !forgotten.is_empty() {
-            return Err(RelayError::ForgottenHandlers(forgotten));
-        }
-        with_time_limit(LOCK_TIMEOUT, self.store.check_states(self.router.states())).await?;
-        if self.router.routes().is_empty() {
-            log!(
-                warn,
-                "the router has no handlers, so this relay claims nothing; call .discover(), .on(...) or .publish(...)"
-            );
-        }
-        let shared = Arc::new(RelayShared {
-            store: self.store.clone(),
-            router: self.router.clone(),
-            config: self.config.clone(),
-            name: self.config.unique_name(),
-            leases: Leases::new(self.config.lease),
-            gates: Gates::new(&self.router, &self.config),
-            outage: OutageBackoff::default(),
-            health: self.health.clone(),
-            observers: self.observers.clone(),
-            now,
-        });
-        match with_time_limit(LOCK_TIMEOUT, self.store.check_setup()).await {
-            Err(error) if error.kind() == StoreErrorKind::Setup => return Err(error.into()),
-            checked => drop(shared.record(CHECK_SETUP, checked)),
-        }
-        rate_limit::check_rates(&shared).await?;
-        if !self.router.recurring().is_empty() {
-            with_time_limit(STORE_TIMEOUT, self.store.schedule_cursors()).await?;
-        }
-        let peers = Arc::new(Peers::new(shared));
-        let control = peers.control().await?;
-        let problems = peers::rename_problems(&control, &self.router, &self.config.program);
-        if problems.is_empty() { Ok((peers, control)) } else { Err(RelayError::Renamed(problems)) }
-    }
-}
 
 impl<S> fmt::Debug for Relay<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -9,12 +9,10 @@ use super::{
     settings::{Kind, Setting},
     subscriptions::Subscriptions,
     validated::Validated,
-    warnings::{self, SetupWarning},
 };
 use crate::{
     event::{EventInfo, EventName, OutboxEvent, registered_events},
     handler::{OncePart, Requirement, States},
-    origin::log,
     risk::AcceptedRisks,
     router::CodeLocation,
     row::RetryPolicy,
@@ -255,12 +253,7 @@ impl RouterBuilder {
     /// * recurring events with an invalid name, expression or time zone
     /// * unknown ids in settings such as `independent`, `rate` and `formerly`, and former or retired ids that are in use
     pub fn build(self) -> Result<Router, RouterErrors> {
-        let router = self.validate()?.router(Purpose::OwnEvents);
-        warnings::of_router(&router).iter().for_each(SetupWarning::log);
-        for risk in warnings::old_versions(&router) {
-            log!(warn, code = risk.code(), "{risk}");
-        }
-        Ok(router)
+        Ok(self.validate()?.router(Purpose::OwnEvents))
     }
 
     /// Checks the configuration, and applies the settings to the handlers.
@@ -307,7 +300,9 @@ impl RouterBuilder {
         if !errors.is_empty() {
             return Err(RouterErrors(errors));
         }
-        let with_purpose = |(entry, requirements)| {
+        let accepted = Arc::new(AcceptedRisks::with_environment(&accepted_risks));
+        let with_purpose = |(mut entry, requirements): (Entry, _)| {
+            entry.add_order_check(&accepted);
             let purpose = selection.purpose(&entry);
             (entry, requirements, purpose)
         };
@@ -323,7 +318,7 @@ impl RouterBuilder {
             retired: Arc::new(retired),
             inherited: inherited.into(),
             recurring: recurring.into(),
-            accepted: Arc::new(AcceptedRisks::with_environment(&accepted_risks)),
+            accepted,
         })
     }
 

@@ -5,7 +5,7 @@ mod builder;
 mod circuit;
 #[cfg(feature = "cron")]
 mod cron;
-pub(crate) mod destination_order;
+mod destination_order;
 mod errors;
 mod forgotten;
 mod handler_id;
@@ -18,13 +18,13 @@ mod order;
 pub(crate) mod payload;
 pub(crate) mod recurring;
 mod register;
+mod risks;
 mod routes;
 mod selection;
 mod settings;
 mod subscribers;
 mod subscriptions;
 mod validated;
-mod warnings;
 
 pub use builder::{HandlerDescriptor, RouterBuilder};
 pub use circuit::CircuitPolicy;
@@ -32,20 +32,18 @@ pub use errors::{RouterError, RouterErrors};
 #[cfg(feature = "tower")]
 pub use layers::{CallError, HandlerService};
 pub use location::CodeLocation;
-pub use warnings::SetupWarning;
 
 pub(crate) use builder::discovered;
 pub(crate) use routes::Routes;
 pub(crate) use selection::{IdPattern, Purpose};
 pub(crate) use subscribers::Subscriber;
-pub(crate) use warnings::of_router as warnings_of;
 
 use crate::{
     event::{EventInfo, EventName},
     handler::{Call, ErasedHandler, OncePart, States, TransactionCheck, call_and_finish},
     publish::{AnyPublication, PublicationDescriptor},
     raise::Envelope,
-    risk::AcceptedRisks,
+    risk::{AcceptedRisks, SetupRisk},
     row::{ClaimedRow, HandlerState, RetryPolicy},
     store::{HandlerSets, Rate, delivery::Table},
 };
@@ -90,11 +88,7 @@ pub(crate) struct Entry {
     /// The handler's current id in the source code, if it was renamed.
     name: Option<Arc<str>>,
     is_independent: bool,
-    /// Whether `allow_reordering` exempts the handler from order warnings.
-    allows_reordering: bool,
-    /// Whether `allow_one_source` and `allow_old_version` accept their risks for the handler.
-    allows_one_source: bool,
-    allows_old_version: bool,
+    order_check: Option<Arc<destination_order::OrderCheck>>,
     location: CodeLocation,
     events: Vec<EventInfo>,
     /// Whether the handler receives decoded Rust types instead of raw messages.
@@ -129,9 +123,7 @@ impl Entry {
             id: id.into(),
             name: None,
             is_independent: false,
-            allows_reordering: false,
-            allows_one_source: false,
-            allows_old_version: false,
+            order_check: None,
             location,
             events,
             is_typed: false,
@@ -153,6 +145,11 @@ impl Entry {
     /// Returns the handler's id in the source code, which differs from the stored id after a rename.
     fn name(&self) -> &str {
         self.name.as_deref().unwrap_or(&self.id)
+    }
+
+    /// Whether the risk with this code is accepted for the handler.
+    fn is_accepted(&self, code: &'static str, accepted: &AcceptedRisks) -> bool {
+        accepted.contains(&SetupRisk::new(code, self.name(), "", ""))
     }
 
     /// Returns every stored event name and version that the handler accepts.

@@ -45,28 +45,6 @@ impl RouterBuilder {
         self.set(id, Kind::Independent)
     }
 
-    /// Declares that the order between this handler and others doesn't matter, which removes it from the
-    /// [`order_warnings`](super::Router::order_warnings). For a publication, it also accepts destinations that don't keep the order.
-    /// It doesn't change how events are delivered. `*` in the id stands for any characters.
-    #[track_caller]
-    pub fn allow_reordering(self, id: &str) -> Self {
-        self.set(id, Kind::AllowReordering)
-    }
-
-    /// Declares that this handler is meant to get only own events, or only received ones, although other handlers get the same
-    /// event from the other source. It only accepts that [risk](crate::SetupRisk). `*` in the id stands for any characters.
-    #[track_caller]
-    pub fn allow_one_source(self, id: &str) -> Self {
-        self.set(id, Kind::AllowOneSource)
-    }
-
-    /// Declares that this handler isn't meant to get a newer version of its event, which other handlers read. It only accepts that
-    /// [risk](crate::SetupRisk). `*` in the id stands for any characters.
-    #[track_caller]
-    pub fn allow_old_version(self, id: &str) -> Self {
-        self.set(id, Kind::AllowOldVersion)
-    }
-
     /// Renames a handler from `first_id` to `id`, keeping its progress. Keep this call permanently, because tables,
     /// logs and metrics continue to use `first_id`. So no event is handled twice, and a deploy can be rolled back.
     /// Commands accept both ids.

@@ -6,8 +6,11 @@
 //! systems handlers call, or what `to_each` chooses, so it groups the rest by the first part of their ids.
 
 use super::{Entry, Router};
-use crate::event::OrderingPolicy;
+use crate::{event::OrderingPolicy, risk::SetupRisk};
 use std::collections::{BTreeMap, BTreeSet};
+
+const REORDERING: &str = "reordering";
+pub(super) const PUBLICATION_ORDER: &str = "publication-order";
 
 /// What the members of a group appear to feed.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -25,24 +28,17 @@ struct Feeder<'a> {
     has_known_destinations: bool,
     /// An ordinary handler in another process that has one of the same ordered events.
     shares_with: Option<&'a Entry>,
+    runs_here: bool,
 }
 
 impl Router {
-    /// Describes each group of handlers that can lose the order of an aggregate's events: they receive different ordered events, and
-    /// at least one is [independent](super::RouterBuilder::independent) or shares an event with another worker. Publications form a
-    /// group if they have a destination in common, and handlers if their ids have the same first part.
-    ///
-    /// [`build`](super::RouterBuilder::build) logs these warnings, and
-    /// [`allow_reordering`](super::RouterBuilder::allow_reordering) acknowledges them.
-    pub fn order_warnings(&self) -> Vec<String> {
-        self.order_warnings_with(&self.elsewhere)
-    }
-
-    /// Returns the [warnings](Self::order_warnings) if only these handlers run in other processes.
-    pub(crate) fn order_warnings_with(&self, elsewhere: &[Entry]) -> Vec<String> {
+    /// Returns the risks of each group of handlers that can lose the order of an aggregate's events: they receive different ordered
+    /// events, and at least one is independent or shares an event with another worker. A handler whose risk is accepted leaves its
+    /// group. `elsewhere` are the handlers that run in other processes.
+    pub(crate) fn order_risks(&self, elsewhere: &[Entry]) -> Vec<SetupRisk> {
         let mut groups = BTreeMap::<_, Vec<_>>::new();
-        let entries = self.entries.iter().chain(elsewhere).enumerate();
-        for (index, entry) in entries.filter(|(_, entry)| !entry.allows_reordering) {
+        for (index, entry) in self.entries.iter().chain(elsewhere).enumerate() {
+            let is_accepted = |code| entry.is_accepted(code, &self.accepted);
             // How the remaining handlers are spread over processes is unknown here.
             let shares_with =
                 elsewhere.iter().find(|other| index < self.entries.len() && hands_over(other, entry));
@@ -53,15 +49,19 @@ impl Router {
                 events: ordered_event_types(entry, includes),
                 has_known_destinations,
                 shares_with,
+                runs_here: index < self.entries.len(),
             };
             let prefix = entry.name().split('.').next().unwrap_or_default();
-            groups.entry(System::IdPrefix(prefix)).or_default().push(feeder(&|_| true));
-            for (destination, events) in destinations {
+            if !is_accepted(REORDERING) {
+                groups.entry(System::IdPrefix(prefix)).or_default().push(feeder(&|_| true));
+            }
+            for (destination, events) in destinations.into_iter().filter(|_| !is_accepted(PUBLICATION_ORDER))
+            {
                 let feeder = feeder(&|event| events.contains(event));
                 groups.entry(System::Destination(destination)).or_default().push(feeder);
             }
         }
-        groups.iter().filter_map(|(system, group)| warning(system, group)).collect()
+        groups.iter().flat_map(|(system, group)| risks(system, group)).collect()
     }
 }
 
@@ -92,23 +92,42 @@ pub(super) fn ordered_event_types(
     })
 }
 
-fn warning(system: &System<'_>, group: &[Feeder<'_>]) -> Option<String> {
+fn risks(system: &System<'_>, group: &[Feeder<'_>]) -> Vec<SetupRisk> {
     let is_affected = |feeder: &&Feeder<'_>| group.iter().any(|other| can_reorder(system, feeder, other));
     let affected: Vec<_> = group.iter().filter(is_affected).collect();
-    let first = affected.first()?.entry.name();
-    let names = affected.into_iter().map(describe).collect::<Vec<_>>().join(", ");
-    Some(match system {
-        System::IdPrefix(prefix) => format!(
-            "the handlers {names} receive different ordered events, so a later event of an aggregate can overtake an earlier one, \
-             even if nothing fails. If they feed one system, merge them into one handler that takes an enum with \
-             `#[derive(EventSet)]`. If their order doesn't matter, add `.allow_reordering(\"{prefix}.*\")` to the router"
-        ),
-        System::Destination(destination) => format!(
-            "the publications {names} send different ordered events to {destination:?}, so a later event of an aggregate can \
-             overtake an earlier one there, even if nothing fails. Merge them into one publication. If their order doesn't matter, \
-             or they use different brokers, add `.allow_reordering({first:?})` to the router"
-        ),
-    })
+    let Some(first) = affected.first() else { return Vec::new() };
+    let names = affected.iter().copied().map(describe).collect::<Vec<_>>().join(", ");
+    match system {
+        System::IdPrefix(prefix) => {
+            let problem = format!(
+                "the handlers {names} receive different ordered events, so a later event of an aggregate can overtake an earlier \
+                 one, even if nothing fails"
+            );
+            let fix = format!(
+                "if they feed one system, merge them into one handler that takes an enum with `#[derive(EventSet)]`. If their \
+                 order doesn't matter, add `.accept_risk(\"{REORDERING}:{prefix}.*\")`"
+            );
+            vec![SetupRisk::new(REORDERING, first.entry.name(), problem, fix).warning()]
+        }
+        System::Destination(destination) => {
+            let problem = format!(
+                "the publications {names} send different ordered events to {destination:?}, so a later event of an aggregate can \
+                 overtake an earlier one there, even if nothing fails"
+            );
+            let fix = "merge them into one publication, unless they use different brokers";
+            let publisher =
+                |feeder: &Feeder<'_>| feeder.entry.publication.as_ref().map(|each| each.publisher_type());
+            let risk = |feeder: &Feeder<'_>| {
+                let risk = SetupRisk::new(PUBLICATION_ORDER, feeder.entry.name(), &problem, fix);
+                // With different kinds of publisher, it is only a guess that the names mean one destination.
+                let is_same = |other: &Feeder<'_>| {
+                    publisher(other) == publisher(feeder) && can_reorder(system, feeder, other)
+                };
+                if group.iter().any(is_same) { risk } else { risk.warning() }
+            };
+            affected.into_iter().filter(|feeder| feeder.runs_here).map(risk).collect()
+        }
+    }
 }
 
 fn can_reorder(system: &System<'_>, first: &Feeder<'_>, second: &Feeder<'_>) -> bool {

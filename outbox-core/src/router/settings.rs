@@ -24,10 +24,6 @@ pub(super) enum Kind {
     Expected,
     /// Gives each matching handler its own queue. The id may contain wildcards.
     Independent,
-    /// Exempts each matching handler from order warnings. The id may contain wildcards.
-    AllowReordering,
-    AllowOneSource,
-    AllowOldVersion,
     BatchSize(usize),
     MaxRunning(usize),
     Timeout(Duration),
@@ -40,10 +36,7 @@ pub(super) enum Kind {
 impl Setting {
     /// Validates the setting and applies it to the matching handlers. The last setting of each kind wins.
     pub(super) fn apply(&self, entries: &mut [Entry]) -> Result<(), RouterError> {
-        let is_pattern = matches!(
-            self.kind,
-            Kind::Independent | Kind::AllowReordering | Kind::AllowOneSource | Kind::AllowOldVersion
-        );
+        let is_pattern = matches!(self.kind, Kind::Independent);
         let is_match =
             |entry: &Entry| if is_pattern { matches(&self.id, &entry.id) } else { *entry.id == self.id };
         let needs_a_handler = !(is_pattern && self.id == "*");
@@ -63,9 +56,6 @@ impl Setting {
         match &self.kind {
             Kind::Expected => {}
             Kind::Independent => entry.is_independent = true,
-            Kind::AllowReordering => entry.allows_reordering = true,
-            Kind::AllowOneSource => entry.allows_one_source = true,
-            Kind::AllowOldVersion => entry.allows_old_version = true,
             Kind::BatchSize(size) => entry.batch_size = Some(*size),
             Kind::MaxRunning(calls) => {
                 let calls = (*calls).min(Semaphore::MAX_PERMITS);
@@ -101,13 +91,7 @@ impl Setting {
             Kind::Timeout(limit) if limit.is_zero() || *limit > DAY => {
                 bad_timeout(format!("it must be more than zero and at most 24 h, it is {limit:?}"))
             }
-            Kind::Expected
-            | Kind::Independent
-            | Kind::AllowReordering
-            | Kind::AllowOneSource
-            | Kind::AllowOldVersion
-            | Kind::MaxRunning(_)
-            | Kind::Timeout(_) => return Ok(()),
+            Kind::Expected | Kind::Independent | Kind::MaxRunning(_) | Kind::Timeout(_) => return Ok(()),
             kind if entry.batch_size.is_some() => bad_limit(format!(
                 "the handler takes batches, and `{kind:?}` is for single events; remove one of them"
             )),
@@ -141,9 +125,6 @@ impl fmt::Debug for Kind {
         f.write_str(match self {
             Self::Expected => "expect",
             Self::Independent => "independent",
-            Self::AllowReordering => "allow_reordering",
-            Self::AllowOneSource => "allow_one_source",
-            Self::AllowOldVersion => "allow_old_version",
             Self::BatchSize(_) => "batch",
             Self::MaxRunning(_) => "max_running",
             Self::Timeout(_) => "timeout",

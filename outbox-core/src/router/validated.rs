@@ -3,8 +3,8 @@
 use super::{
     Entry, Router, Routes,
     recurring::Recurring,
+    risks,
     selection::{Purpose, Selection},
-    warnings,
 };
 use crate::{
     event::EventName,
@@ -72,13 +72,8 @@ impl Validated {
         }
     }
 
-    /// Returns the risks in the two routers of a process.
-    pub(crate) fn risks(&self, own: &Router, received: &Router) -> Vec<SetupRisk> {
-        [
-            warnings::old_versions(own),
-            warnings::old_versions(received),
-            warnings::two_sources(own, received, &self.selection),
-        ]
-        .concat()
+    /// Returns a risk for each event that has handlers in both routers of a process.
+    pub(crate) fn two_sources(&self, own: &Router, received: &Router) -> Vec<SetupRisk> {
+        risks::two_sources(own, received, &self.selection)
     }
 }

@@ -1,27 +1,35 @@
 //! The parts of a process, before they run.
 
-use super::risk_watch::RiskWatch;
 use crate::{
     consume::ConsumerError,
     observe::Monitor,
     operate::OutboxOperator,
     origin::log,
-    relay::{Relay, RelayError, RelayHandle, Task, spawn_all},
-    risk::{SetupRisk, SetupRisks},
-    router::{Router, SetupWarning, destination_order::order_risks},
+    relay::{Relay, RelayError, RelayHandle, RiskGate, RiskWatch, Task, spawn_all},
+    risk::{RiskScope, SetupRisk, SetupRisks},
     store::{LOCK_TIMEOUT, OutboxStore, StoreError, suggestion, with_time_limit},
+    tuning::RISK_CHECK_TIMEOUT,
 };
 #[cfg(feature = "testing")]
 use crate::{
     relay::run_all,
     testing::{Inspect, TestRelay},
 };
-use std::{fmt, future::pending, sync::Arc};
+use std::{fmt, future::pending};
+
+/// What a process is prepared for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Preparation {
+    /// It runs what its options describe.
+    Run,
+    /// It only reports what a run would meet, and repairs nothing.
+    Inspect,
+    /// It saves, and has a relay that it may never run.
+    Save,
+}
 
 /// The relay, the consumers and the monitors of a process.
 pub struct Assembled<S> {
-    /// The warnings about the set-up, which a start logs.
-    pub warnings: Vec<SetupWarning>,
     pub(super) risks: RiskWatch,
     /// The relay of the service's own events.
     pub(super) relay: Relay<S>,
@@ -87,44 +95,31 @@ impl<S: OutboxStore + OutboxOperator> Assembled<S> {
         suggestion(id, self.relay.router().names_in_build())
     }
 
-    /// Whether this process runs a consumer.
-    pub fn runs_consumers(&self) -> bool {
-        !self.consumers.is_empty()
-    }
-
-    /// Adds risks that are in the program itself.
-    pub fn add_risks(&mut self, risks: impl IntoIterator<Item = SetupRisk>) {
-        self.risks.of_program.extend(risks);
-    }
-
-    /// Adds a search for risks in the database. `what` is a plural, such as "the outbox's tables". It has its own timeout at the
-    /// start, and is repeated in the background.
-    pub fn add_risk_check<F>(&mut self, what: &'static str, check: impl Fn() -> F + Send + 'static)
-    where
-        F: Future<Output = Result<Vec<SetupRisk>, StoreError>> + Send + 'static,
-    {
-        self.risks.add_check(what, move || Box::pin(check()));
-    }
-
-    /// Adds the check that the destinations of these routers' publications keep the order of events.
-    pub(super) fn add_order_check(&mut self, routers: [&Router; 2]) {
-        let publications: Arc<[_]> = routers.into_iter().flat_map(Router::ordered_publications).collect();
-        if !publications.is_empty() {
-            self.add_risk_check("the publications", move || {
-                let publications = publications.clone();
-                async move { Ok(order_risks(&publications).await) }
-            });
-        }
-    }
-
     /// Runs the checks for risks. One that fails or times out is logged, and [`spawn`](Self::spawn) repeats it.
     ///
     /// # Errors
     ///
     /// All risks that aren't accepted.
-    pub async fn check_risks(mut self) -> Result<Self, SetupRisks> {
-        self.risks.check_at_start().await?;
+    pub async fn check_risks(mut self, preparation: Preparation) -> Result<Self, SetupRisks> {
+        let (repairs, may_deliver) = (preparation == Preparation::Run, preparation != Preparation::Save);
+        let scope = |delivers| RiskScope::Tables { repairs, delivers };
+        self.risks.add_outbox(&self.relay.dyn_store(), scope(may_deliver && self.runs_relay));
+        if may_deliver && !self.consumers.is_empty() {
+            self.risks.add_store(
+                "the tables of received events",
+                self.relay_of_consumers.dyn_store(),
+                scope(true),
+            );
+        }
+        self.risks.add_router(self.relay.router());
+        self.risks.add_router(self.relay_of_consumers.router());
+        self.risks.check_at_start(RISK_CHECK_TIMEOUT).await?;
         Ok(self)
+    }
+
+    /// Returns the warnings that the checks have found, and a start would log.
+    pub fn warnings(&self) -> Vec<SetupRisk> {
+        Vec::from_iter(self.risks.warnings())
     }
 
     /// Adds work that runs in a task of its own until the shutdown.
@@ -151,16 +146,15 @@ impl<S: OutboxStore + OutboxOperator> Assembled<S> {
         run_all(self.into_tasks().await?, shutdown).await
     }
 
-    /// Returns the relay of the service's own events, without starting anything.
-    pub fn into_relay(self) -> Relay<S> {
-        self.warnings.iter().for_each(SetupWarning::log);
-        self.relay
+    /// Returns the relay of the service's own events, without starting anything. It repeats the checks for risks if it is run.
+    pub fn into_relay(mut self) -> Relay<S> {
+        self.risks.log_warnings();
+        self.relay.with_risk_gate(RiskGate::default())
     }
 
     async fn into_tasks(self) -> Result<Vec<Task<ConsumerError>>, ConsumerError> {
         let Self {
-            warnings,
-            risks,
+            mut risks,
             relay,
             runs_relay,
             relay_of_consumers,
@@ -168,7 +162,7 @@ impl<S: OutboxStore + OutboxOperator> Assembled<S> {
             monitors,
             background,
         } = self;
-        warnings.iter().for_each(SetupWarning::log);
+        risks.log_warnings();
         // A worker can lack the privileges for the set of tables on which it runs nothing.
         let registered = match (runs_relay, !tasks.is_empty()) {
             (true, false) => relay_of_consumers.register_others().await,
@@ -184,7 +178,7 @@ impl<S: OutboxStore + OutboxOperator> Assembled<S> {
             with_time_limit(LOCK_TIMEOUT, relay.store().check()).await.map_err(RelayError::from)?;
         }
         let is_periodic = !tasks.is_empty();
-        tasks.extend(risks.into_task(is_periodic));
+        tasks.push(risks.into_task(is_periodic));
         tasks.extend(monitors.into_iter().map(|monitor| Task::background(monitor.run(pending()))));
         tasks.extend(background);
         Ok(tasks)
@@ -194,14 +188,14 @@ impl<S: OutboxStore + OutboxOperator> Assembled<S> {
 #[cfg(feature = "testing")]
 impl<S: Inspect> Assembled<S> {
     /// Returns the relay of the service's own events, for a test to control.
-    pub fn into_test_relay(self) -> TestRelay<S> {
-        self.warnings.iter().for_each(SetupWarning::log);
+    pub fn into_test_relay(mut self) -> TestRelay<S> {
+        self.risks.log_warnings();
         TestRelay::of(self.relay)
     }
 
     /// Returns the relay of received events, for a test to control.
-    pub fn into_test_consumer(self) -> TestRelay<S> {
-        self.warnings.iter().for_each(SetupWarning::log);
+    pub fn into_test_consumer(mut self) -> TestRelay<S> {
+        self.risks.log_warnings();
         TestRelay::of(self.relay_of_consumers)
     }
 }

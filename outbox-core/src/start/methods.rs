@@ -120,12 +120,6 @@ macro_rules! __start_options_methods {
             self
         }
 
-        /// Declares that no other [shard](Self::shard) reads the subscriptions of these options. It only accepts that risk.
-        pub fn allow_consumers_on_shard(mut self) -> Self {
-            self.startup.has_own_subscriptions = true;
-            self
-        }
-
         /// Lets the process start despite a risk of its set-up: `.accept_risk("cascades:books")`. The start's error has the code and
         /// the subject of each risk. In the subject, `*` stands for any characters.
         ///

@@ -6,9 +6,8 @@
 
 mod assembled;
 mod methods;
-mod risk_watch;
 
-pub use assembled::Assembled;
+pub use assembled::{Assembled, Preparation};
 
 use crate::{
     consume::{Build, Consumer, ConsumerError, InboundStore, Source},
@@ -16,14 +15,10 @@ use crate::{
     observe::{Monitor, Observed, Observers},
     operate::{OutboxOperator, archive::Archive},
     origin::Origin,
-    relay::{ConfigError, Relay, RelayConfig, Task},
+    relay::{ConfigError, Relay, RelayConfig, RiskGate, RiskWatch, Task},
     risk::{AcceptedRisks, SetupRisk},
-    router::{
-        CodeLocation, IdPattern, Purpose, Router, RouterBuilder, RouterError, RouterErrors,
-        recurring::Recurring, warnings_of,
-    },
+    router::{CodeLocation, IdPattern, Purpose, Router, RouterBuilder, RouterError, RouterErrors},
 };
-use risk_watch::RiskWatch;
 use std::fmt;
 
 type RelayFn<S> = Box<dyn FnOnce(Relay<S>) -> Relay<S> + Send>;
@@ -51,8 +46,6 @@ pub struct Startup<S, C> {
     pub archive: Option<Archive>,
     /// The name of the database among several with the same options.
     pub shard: Option<String>,
-    /// Whether the user has confirmed that no other shard reads the subscriptions.
-    pub has_own_subscriptions: bool,
     /// The name that `only_handlers` has set. It replaces `config.program`.
     program: Option<String>,
     router: RouterBuilder,
@@ -92,7 +85,6 @@ impl<S, C> Default for Startup<S, C> {
             keeps_pool: false,
             archive: None,
             shard: None,
-            has_own_subscriptions: false,
             program: None,
             router: RouterBuilder::discovering_by_default(),
             chosen: None,
@@ -245,10 +237,12 @@ impl<S: InboundStore + Clone + OutboxOperator, C: Clone> Startup<S, C> {
         let runs_all = builder.selection.chosen.is_none();
         let validated = builder.validate()?;
 
+        let gate = RiskGate::of_process();
         let relay_on = |store: &S, router: &Router| {
             Relay::new(store.clone(), router.clone())
                 .with_config(config.clone())
                 .with_observers(observers.clone())
+                .with_risk_gate(gate.clone())
         };
         let own = validated.router(Purpose::OwnEvents);
         let received = validated.router(Purpose::ReceivedEvents);
@@ -269,17 +263,12 @@ impl<S: InboundStore + Clone + OutboxOperator, C: Clone> Startup<S, C> {
         let watched = watched.into_iter().flatten().filter(|_| !monitor_steps.is_empty());
         let monitor_of =
             |store: &S| monitor_steps.iter().fold(Monitor::new(store.clone()), |monitor, step| step(monitor));
-        let mut risks = RiskWatch::new(own.accepted().clone());
-        risks.of_program = validated.risks(&own, &received);
-        risks.of_program.extend(
-            self.shard
-                .filter(|_| !consumers.is_empty() && !self.has_own_subscriptions)
-                .as_deref()
-                .map(consumer_on_shard),
-        );
-        risks.of_program.extend(own.recurring().iter().flat_map(Recurring::risks));
-        let mut assembled = Assembled {
-            warnings: [warnings_of(&own), warnings_of(&received)].concat(),
+        let mut risks = RiskWatch::new(own.accepted().clone(), gate.clone());
+        risks.of_program.extend(validated.two_sources(&own, &received));
+        risks
+            .of_program
+            .extend(self.shard.filter(|_| !consumers.is_empty()).as_deref().map(consumer_on_shard));
+        Ok(Assembled {
             risks,
             monitors: watched.map(monitor_of).collect(),
             relay: relay_steps.into_iter().fold(relay_on(&stores.own, &own), |relay, step| step(relay)),
@@ -287,9 +276,7 @@ impl<S: InboundStore + Clone + OutboxOperator, C: Clone> Startup<S, C> {
             relay_of_consumers: relay_on(&stores.received, &received),
             consumers,
             background: Vec::new(),
-        };
-        assembled.add_order_check([&own, &received]);
-        Ok(assembled)
+        })
     }
 }
 

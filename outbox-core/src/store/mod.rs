@@ -49,6 +49,7 @@ use crate::{
     event::{EventName, MessageId},
     handler::{Canceller, States},
     origin::Origin,
+    risk::{RiskScope, SetupRisk},
     row::{OutboxRow, Recovery, RowId},
     wake::OutboxName,
 };
@@ -85,10 +86,13 @@ pub trait OutboxStore: Send + Sync + 'static {
     /// [`StoreErrorKind::Setup`] keeps a relay from starting. Any error makes the relay unhealthy.
     async fn check_setup(&self) -> Result<(), StoreError>;
 
-    /// Logs warnings about the setup, from checks that [`check_setup`](Self::check_setup) omits to keep startup fast, and
-    /// the risks if no `start` has checked for them. A relay calls it after its first claim and then every ten seconds, so it
-    /// should log each problem once.
-    async fn warn_of_setup(&self);
+    /// Finds the set-ups with which events can be lost, repeated, reordered or held up. A start and a relay call it before the first
+    /// claim, and then every minute.
+    ///
+    /// # Errors
+    ///
+    /// The database's error. The check is then repeated, and the first claim waits for up to a minute.
+    async fn risks(&self, scope: RiskScope) -> Result<Vec<SetupRisk>, StoreError>;
 
     /// Checks that a router's state values, such as the connection pool for handlers, work with this store. A relay
     /// calls it when it starts.

@@ -5,6 +5,7 @@ use crate::{
     event::{EventName, MessageId},
     handler::{Call, Canceller, ErasedHandler, States},
     origin::Origin,
+    risk::{RiskScope, SetupRisk},
     row::{OutboxRow, Recovery, RowId},
     store::{
         Announcement, ClaimRequest, Claimed, Control, Cursor, Effect, EffectChange, EffectState, Mark,
@@ -105,8 +106,8 @@ impl<S: Inspect> OutboxStore for FaultyStore<S> {
         self.store.check_setup().await
     }
 
-    async fn warn_of_setup(&self) {
-        self.store.warn_of_setup().await;
+    async fn risks(&self, scope: RiskScope) -> Result<Vec<SetupRisk>, StoreError> {
+        self.store.risks(scope).await
     }
 
     async fn claim(&self, request: &ClaimRequest<'_>) -> Result<Claimed, StoreError> {

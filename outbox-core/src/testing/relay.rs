@@ -12,7 +12,8 @@ use crate::{
     event::{OutboxEvent, round_trip_warning},
     observe::Observers,
     raise::Envelope,
-    relay::{PassReport, Relay, RelayConfig},
+    relay::{PassReport, Relay, RelayConfig, RiskGate},
+    risk::RiskSeverity,
     router::Router,
     row::{ErrorClass, OutboxRow, Status},
     test_clock::TestClock,
@@ -41,6 +42,8 @@ pub struct TestRelay<S> {
     router: Router,
     config: RelayConfig,
     observers: Observers,
+    /// All passes share it, so that only the first checks for risks.
+    risk_gate: RiskGate,
     clock: Arc<TestClock>,
     faults: Arc<Faults>,
     side_work: Option<SideWork>,
@@ -70,7 +73,7 @@ pub struct DrainReport {
     pub left: Stored,
     /// The rows whose `give_up_after` ended during these passes, before they were handled.
     pub expired: Stored,
-    /// Warnings about handlers that [can lose an aggregate's order](Router::order_warnings), and about routed events
+    /// Warnings about handlers that can lose an aggregate's order, and about routed events
     /// raised in this process that don't survive a serialization round trip, and about incomplete backfills. The drain also prints them.
     pub warnings: Vec<String>,
 }
@@ -132,12 +135,14 @@ impl<S: Inspect> TestRelay<S> {
 
     /// Takes over the store, the router, the configuration and the observers of a relay.
     pub(crate) fn of(relay: Relay<S>) -> Self {
+        let risk_gate = relay.risk_gate().clone();
         let (store, router, config, observers) = relay.into_parts();
         Self {
             store,
             router,
             config,
             observers,
+            risk_gate,
             clock: TestClock::shared(),
             faults: Arc::default(),
             side_work: None,
@@ -191,7 +196,7 @@ impl<S: Inspect> TestRelay<S> {
     ///
     /// # Panics
     ///
-    /// If the relay cannot start or the store fails.
+    /// If the relay cannot start, for example because of a [risk](crate::SetupRisk), or the store fails.
     pub async fn pass(&mut self) -> PassResult {
         self.pass_with(DateTime::<Utc>::MAX_UTC).await
     }
@@ -210,8 +215,10 @@ impl<S: Inspect> TestRelay<S> {
             })
         });
         let store = FaultyStore { store: self.store.clone(), faults: self.faults.clone(), schedules_end };
-        let relay =
-            Relay::new(store, router).with_config(self.config.clone()).with_observers(self.observers.clone());
+        let relay = Relay::new(store, router)
+            .with_config(self.config.clone())
+            .with_observers(self.observers.clone())
+            .with_risk_gate(self.risk_gate.clone());
         let passed = tokio::select! {
             biased;
             () = self.faults.crashed() => PassResult::Crashed,
@@ -337,7 +344,11 @@ impl<S: Inspect> TestRelay<S> {
     #[allow(clippy::print_stderr)] // Most tests have no subscriber for the log.
     fn print_warnings(&self, of_side_work: Vec<String>) -> Vec<String> {
         // A test chooses handlers in order to leave the others out, which then run nowhere.
-        let mut warnings = self.router.order_warnings_with(&[]);
+        let risks = self.router.order_risks(&[]).into_iter();
+        let mut warnings: Vec<_> = risks
+            .filter(|risk| risk.severity() == RiskSeverity::Warning)
+            .map(|risk| risk.to_string())
+            .collect();
         warnings.extend(self.router.routes().iter().filter_map(round_trip_warning));
         warnings.extend(of_side_work);
         for warning in &warnings {

@@ -361,7 +361,9 @@ impl OutboxStore for MongoStore {
     }
 
     /// Logs nothing: [`check_setup`](Self::check_setup) has all checks of MongoDB.
-    async fn warn_of_setup(&self) {}
+    async fn risks(&self, _: outbox_core::spi::RiskScope) -> Result<Vec<outbox_core::SetupRisk>> {
+        Ok(Vec::new())
+    }
 
     async fn may_have_due_rows(&self, routes: &[EventName], now: Option<Time>) -> Result<bool> {
         claim::may_have_due_rows(&self.db, &self.shared, routes, now).await

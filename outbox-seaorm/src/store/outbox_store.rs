@@ -9,7 +9,7 @@ use super::{
     convert::store_error,
     finishing::{deliveries, effects, mark},
     operators::{catch_up, signals},
-    upkeep::{ahead, check, pool_check, purge},
+    upkeep::{ahead, check, pool_check, purge, risks},
 };
 use crate::{
     connection::canceller,
@@ -18,12 +18,13 @@ use crate::{
 use async_trait::async_trait;
 use chrono::{DateTime, Utc};
 use outbox_core::{
-    EventName, MessageId, OutboxRow, OutboxStore, RowId, StoreError,
+    EventName, MessageId, OutboxRow, OutboxStore, RowId, SetupRisk, StoreError,
     operate::{Effect, Purge, PurgeReport},
     spi::{
         Announcement, Canceller, ClaimRequest, Claimed, Control, EffectChange, Mark, MarkReport, Origin,
         OutboxName, PermitRequest, Permits, PurgeCursor, Recovery, RegistryUpdate, Renewal, RenewalReport,
-        RetryFailing, RetryReport, ScheduleAdvance, ScheduleCursors, catch_up::Step, delivery::Table,
+        RetryFailing, RetryReport, RiskScope, ScheduleAdvance, ScheduleCursors, catch_up::Step,
+        delivery::Table,
     },
 };
 use sea_orm::DbBackend;
@@ -44,8 +45,8 @@ impl OutboxStore for SeaOrmStore {
         check::check_setup(self).await
     }
 
-    async fn warn_of_setup(&self) {
-        check::warn_of_setup(self).await;
+    async fn risks(&self, scope: RiskScope) -> Result<Vec<SetupRisk>, StoreError> {
+        Box::pin(risks::find(self, scope)).await
     }
 
     async fn check_states(&self, states: &outbox_core::spi::States) -> Result<(), StoreError> {

@@ -56,7 +56,7 @@ async fn needs_a_state(_: NoteTaken, State(_): State<u8>) -> Result<(), HandlerE
 
 /// Options without the `#[handler]`s of other tests.
 fn with_handlers<const N: usize>(ids: [&str; N]) -> StartOptions {
-    let options = StartOptions::new().router(|router| router.discover_only([]).allow_one_source("*"));
+    let options = StartOptions::new().router(|router| router.discover_only([]).accept_risk("two-sources:*"));
     ids.into_iter().fold(options, |options, id| options.router(|router| router.on(id, record)))
 }
 

@@ -152,8 +152,6 @@ async fn a_batch_is_one_claim_and_one_mark(database: &TestDatabase) {
     let mut db = database.connect().await;
     let statements = Statements::listen(&mut db);
     let relay = Relay::new(SeaOrmStore::new(db), seeing(&Seen::default()));
-    // Otherwise the first pass of a store ends with these checks.
-    outbox_core::OutboxStore::warn_of_setup(relay.store()).await;
     assert_eq!(relay.pass().await.unwrap().dispatched, 100);
     let sent = statements.take();
     let updates =

@@ -82,7 +82,7 @@ with_role! {
         }
     }
     relay: check_setup() -> Result<(), StoreError>;
-    relay: warn_of_setup() -> ();
+    relay: risks(scope: outbox_core::spi::RiskScope) -> Result<Vec<outbox_core::SetupRisk>, StoreError>;
     relay: check_states(states: &States) -> Result<(), StoreError>;
     relay: may_have_due_rows(routes: &[EventName], now: Option<Time>) -> Result<bool, StoreError>;
     relay: unfinished_rows(message: MessageId) -> Result<Vec<(RowId, EventName)>, StoreError>;

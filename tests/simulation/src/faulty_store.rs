@@ -360,8 +360,8 @@ impl<D: Database> OutboxStore for FaultyStore<D> {
         self.tables.check_setup().await
     }
 
-    async fn warn_of_setup(&self) {
-        self.tables.warn_of_setup().await;
+    async fn risks(&self, scope: outbox_core::spi::RiskScope) -> Answer<Vec<outbox_core::SetupRisk>> {
+        self.tables.risks(scope).await
     }
 
     async fn check_states(&self, states: &States) -> Answer<()> {

@@ -206,7 +206,9 @@ impl<D: Database> OutboxStore for Tables<D> {
     }
 
     /// Declined: no seed reads the log.
-    async fn warn_of_setup(&self) {}
+    async fn risks(&self, _: outbox_core::spi::RiskScope) -> Answer<Vec<outbox_core::SetupRisk>> {
+        Ok(Vec::new())
+    }
 
     /// Declined: handlers have no pool.
     async fn check_states(&self, _: &States) -> Answer<()> {

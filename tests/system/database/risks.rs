@@ -1,6 +1,6 @@
 use super::{execute, keyed, texts};
 use outbox_core::{HandlerError, testing::MemoryBroker};
-use outbox_seaorm::{StartError, StartOptions, TableNames};
+use outbox_seaorm::{Relay, Router, SeaOrmStore, StartError, StartOptions, TableNames};
 use outbox_tests::{
     database::{Backend, TestDatabase, behind_pooler, connect},
     events::OrderPlaced,
@@ -10,6 +10,7 @@ use outbox_tests::{
     subject::append,
 };
 use sea_orm::{ConnectOptions, Database, DatabaseConnection, TransactionTrait};
+use std::future::pending;
 
 for_each_database! {
     each_role_can_run_all_checks on [postgres, mysql], // SQLite has no logins.
@@ -102,6 +103,8 @@ async fn all_risks_are_listed_together(database: &TestDatabase) {
     assert_eq!(risks(producer(), &db).await, all[1..], "a policy hides nothing from a save");
     let error = worker().test_relay(&db).await.map(drop).unwrap_err().to_string();
     assert!(error.ends_with(&format!("\nOUTBOX_ACCEPT_RISKS={}", all.join(","))), "{error}");
+    let assembled = Relay::new(SeaOrmStore::new(db.clone()), Router::builder().build().unwrap());
+    assert_eq!(assembled.run(pending()).await.unwrap_err().to_string(), error);
     let log = Log::of_all_threads();
     assert_eq!(risks(all.into_iter().fold(worker(), StartOptions::accept_risk), &db).await, [""; 0]);
     assert!(!log.text().contains("ALTER SEQUENCE"), "{}", log.text());

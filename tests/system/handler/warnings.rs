@@ -1,5 +1,5 @@
 use outbox_core::{
-    Batch, Envelope, EventSet, HandlerError, OutboxEvent, Router, RouterBuilder,
+    Batch, Envelope, EventSet, HandlerError, OutboxEvent, Relay, RelayError, Router, RouterBuilder,
     publish::Publication,
     sensitive::{KeyRing, Sealed, SealingKey, with_keys},
     testing::{MemoryBroker, MemoryStore, TestRelay},
@@ -36,6 +36,15 @@ fn with_both() -> RouterBuilder {
     with_remove().on("search.add", accept::<Added>)
 }
 
+/// Returns the risks for which a relay refuses a router, or else the warnings of the test kit.
+async fn reported(router: RouterBuilder) -> Vec<String> {
+    let router = router.build().unwrap();
+    match Relay::new(MemoryStore::default(), router.clone()).pass().await {
+        Err(RelayError::Risks(risks)) => risks.risks().iter().map(ToString::to_string).collect(),
+        _ => TestRelay::new(MemoryStore::default(), router).drain().await.warnings,
+    }
+}
+
 #[outbox_tests::test]
 async fn each_setting_that_can_reorder_the_events_of_one_system_is_reported() {
     for (router, named) in [
@@ -57,31 +66,29 @@ async fn each_setting_that_can_reorder_the_events_of_one_system_is_reported() {
     ] {
         let warnings = TestRelay::new(MemoryStore::default(), router.build().unwrap()).drain().await.warnings;
         assert_eq!(warnings.len(), 1, "{named}");
-        for part in [named, "search.remove", "EventSet", r#".allow_reordering("search.*")"#] {
+        for part in [named, "search.remove", "EventSet", r#".accept_risk("reordering:search.*")"#] {
             assert!(warnings[0].contains(part), "{warnings:?}");
         }
     }
 }
 
-#[test]
-fn harmless_and_acknowledged_handlers_are_not_reported() {
+#[outbox_tests::test]
+async fn harmless_and_acknowledged_handlers_are_not_reported() {
     for router in [
         with_both().on("audit.record", accept::<Added>),
-        with_both().independent("*").allow_reordering("search.*"),
-        with_both().independent("*").allow_reordering("search.add"),
+        with_both().independent("*").accept_risk("reordering:search.*"),
+        with_both().independent("*").accept_risk("reordering:search.add"),
         with_remove().on("mail.send", accept::<Added>).independent("*"),
         with_remove().on("search.same", accept::<Removed>).independent("*"),
         with_remove().on("search.unordered", accept::<OrderPlaced>).independent("*"),
         with_remove().on("search.other-key", accept::<CustomerMoved>).independent("*"),
     ] {
-        assert_eq!(router.build().unwrap().order_warnings(), [""; 0]);
+        assert_eq!(reported(router).await, [""; 0]);
     }
-    let error = with_both().allow_reordering("search.ad").build().unwrap_err().to_string();
-    assert!(error.contains("search.add"), "{error}");
 }
 
-#[test]
-fn publications_are_grouped_by_their_destinations() {
+#[outbox_tests::test]
+async fn publications_are_grouped_by_their_destinations() {
     let added = |id| Publication::new(id, MemoryBroker::default()).event::<Added>();
     let removed = |id| Publication::new(id, MemoryBroker::default()).event::<Removed>();
     let router =
@@ -105,18 +112,18 @@ fn publications_are_grouped_by_their_destinations() {
         ),
         (with_remove().publish(added("search.added").to("a")).independent("*"), "search.*"),
     ] {
-        let warnings = router.build().unwrap().order_warnings();
-        assert!(warnings.len() == 1 && warnings[0].contains(expected), "{warnings:?}");
+        let warnings = reported(router).await;
+        assert!(!warnings.is_empty() && warnings[0].contains(expected), "{warnings:?}");
         assert!(warnings[0].contains("search.added (independent)"), "{warnings:?}");
     }
     for router in [
         router(added("search.added").to("new"), removed("search.removed").to("old")),
         router(added("search.added"), removed("shop.both").event::<Added>()),
         router(added("search.added").to("a"), removed("shop.removed").to("a"))
-            .allow_reordering("search.added"),
+            .accept_risk("publication-order:search.added"),
         Router::builder().publish(added("search.added").to("a")).publish(removed("shop.removed").to("a")),
     ] {
-        assert_eq!(router.build().unwrap().order_warnings(), [""; 0]);
+        assert_eq!(reported(router).await, [""; 0]);
     }
 }
 

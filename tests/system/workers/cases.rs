@@ -128,7 +128,7 @@ async fn warnings(site: &Site, options: StartOptions) -> String {
         Ok(warnings) => warnings,
         Err(refusal) => return format!("refused: {refusal}"),
     };
-    warnings.iter().map(|warning| format!("{}: {warning}", warning.code())).collect::<Vec<_>>().join("\n")
+    warnings.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
 }
 
 #[track_caller]
@@ -270,7 +270,7 @@ pub(super) async fn handlers_of_one_event_on_both_sides_of_consume_are_refused(s
             &["two-sources"],
         );
         assert_eq!(
-            warnings(site, consuming(BOTH, listed).router(|router| router.allow_one_source(MAIL))).await,
+            warnings(site, consuming(BOTH, listed).accept_risk("two-sources:orders.order-placed")).await,
             ""
         );
         assert_eq!(warnings(site, consuming(&[MAIL], listed)).await, "");
@@ -290,7 +290,7 @@ pub(super) async fn a_handler_that_keeps_an_old_version_is_refused(site: &Site) 
             &["refused", "old-version:ledger.refund", "workers.billed.v2", MAIL],
         );
     }
-    assert_eq!(warnings(site, mixed().router(|router| router.allow_old_version(LEDGER))).await, "");
+    assert_eq!(warnings(site, mixed().accept_risk(format!("old-version:{LEDGER}"))).await, "");
     assert_eq!(warnings(site, options().router(|router| router.on(LEDGER, accept::<BilledV2>))).await, "");
 }
 
@@ -308,7 +308,7 @@ pub(super) async fn handlers_that_another_worker_can_reorder_are_reported(site: 
         &warnings(site, search()).await,
         &["reordering", "search.add", "search.remove", MAIL, "EventSet"],
     );
-    let accepted = search().router(|router| router.allow_reordering("search.*"));
+    let accepted = search().accept_risk("reordering:search.*");
     for quiet in [options(), accepted, search().router(|router| router.independent(MAIL))] {
         assert_eq!(warnings(site, quiet).await, "");
     }

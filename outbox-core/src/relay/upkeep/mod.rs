@@ -58,7 +58,6 @@ impl Upkeep {
             self.apply_control(stop.clone()),
             self.register(stop.clone()),
             self.check_setup(stop.clone()),
-            self.warn_of_setup(stop.clone()),
             self.retry_waiting(stop.clone()),
             self.finish_catch_ups(stop.clone()),
             self.follow_schedules(stop.clone()),
@@ -134,20 +133,6 @@ impl Upkeep {
     async fn check_setup(&self, mut stop: watch::Receiver<bool>) {
         while sleep_unless_stopped(HEARTBEAT_INTERVAL, &mut stop).await {
             self.attempt(CHECK_SETUP, with_time_limit(LOCK_TIMEOUT, self.shared.store.check_setup())).await;
-        }
-    }
-
-    /// Periodically lets the store log warnings about its setup. The first check is delayed to let the first claim run.
-    /// A shutdown cancels the check, because it only reads.
-    async fn warn_of_setup(&self, mut stop: watch::Receiver<bool>) {
-        let mut delay = CONTROL_INTERVAL;
-        while sleep_unless_stopped(delay, &mut stop).await {
-            delay = HEARTBEAT_INTERVAL;
-            tokio::select! {
-                biased;
-                _ = stop.wait_for(|stop| *stop) => {}
-                _ = timeout(STORE_TIMEOUT, self.shared.store.warn_of_setup()) => {}
-            }
         }
     }
 

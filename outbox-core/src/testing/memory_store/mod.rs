@@ -21,6 +21,7 @@ use crate::{
     handler::{Canceller, States},
     origin::Origin,
     raise::ReceiverIds,
+    risk::{RiskScope, SetupRisk},
     row::{ErrorClass, OutboxRow, Recovery, RowId, Status},
     store::{
         Announcement, ClaimRequest, Claimed, Control, Effect, EffectChange, HandlerSets, LiveRelay, Mark,
@@ -406,7 +407,9 @@ impl OutboxStore for MemoryStore {
         Ok(())
     }
 
-    async fn warn_of_setup(&self) {}
+    async fn risks(&self, _: RiskScope) -> Result<Vec<SetupRisk>, StoreError> {
+        Ok(Vec::new())
+    }
 
     async fn check_states(&self, _: &States) -> Result<(), StoreError> {
         Ok(())

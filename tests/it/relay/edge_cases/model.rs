@@ -142,7 +142,8 @@ async fn a_relay_whose_claims_fail_is_not_healthy() {
 #[outbox_tests::test(start_paused = true)]
 async fn a_relay_on_a_standby_that_only_reads_is_not_healthy() {
     let reads_only = |asked: Asked<'_>| {
-        let writes = !matches!(asked, Asked::Check | Asked::Control | Asked::Announce | Asked::Due);
+        let writes =
+            !matches!(asked, Asked::Check | Asked::Risks | Asked::Control | Asked::Announce | Asked::Due);
         writes.then_some(StoreErrorKind::Unavailable)
     };
     let healthy = share_of_health(reads_only).await;
