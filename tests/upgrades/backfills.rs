@@ -12,7 +12,7 @@ use outbox_tests::{database::TestDatabase, for_each_empty_database, wait::until}
 for_each_empty_database! {
     the_committed_data_of_backfills_gives_each_row_its_event_once,
     #[ignore = "needs the relay of a release"]
-    a_run_with_receivers_waits_until_the_relays_of_a_release_have_stopped,
+    a_run_with_receivers_reaches_only_those_alongside_a_release,
 }
 
 const FOLDER: &str = "data/backfills";
@@ -65,35 +65,19 @@ async fn the_committed_data_of_backfills_gives_each_row_its_event_once(database:
     }
 }
 
-async fn a_run_with_receivers_waits_until_the_relays_of_a_release_have_stopped(database: &TestDatabase) {
+async fn a_run_with_receivers_reaches_only_those_alongside_a_release(database: &TestDatabase) {
     let site = with_products(database).await;
     site.migrate().await;
-    let run_has = async |text: &str| {
-        database
-            .count(&format!("outbox_control WHERE kind = 'backfill' AND concat(value) LIKE '%{text}%'"))
-            .await
-            == 1
-    };
     // A save returns only after the relay has started.
     let mut old = site.start(last_release(), "serve-backfill");
     old.save("before/1").await;
     let new = site.start(CURRENT, "serve-backfill-and-start-it");
-    until("the run waits for the old relay", async || run_has("has an older release").await).await;
+    let finished = "outbox_control WHERE kind = 'backfill' AND concat(value) LIKE '%finished%'";
+    until("the run has ended", async || database.count(finished).await == 1).await;
+    // After a rollback, the release finishes the events.
     new.stop().await;
-    old.stop().await;
-
-    // After a rollback, the release delivers live events, and neither continues nor replaces the run.
-    let mut old = site.start(last_release(), "serve-backfill-and-start-it");
-    old.save("after/1").await;
     site.until_live(0).await;
     old.stop().await;
-    assert_eq!(stored_labels(site).await, ["after/1", "before/1"]);
-    assert!(run_has("running-restricted").await);
-
-    let new = site.start(CURRENT, "serve-backfill-and-start-it");
-    until("the run has ended", async || run_has("finished").await).await;
-    site.until_live(0).await;
-    new.stop().await;
     assert_eq!(sorted(site.calls_of("index").await), sorted(labels("named", 1)));
     assert_eq!(site.calls_of("announce").await, [""; 0]);
 }

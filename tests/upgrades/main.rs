@@ -15,5 +15,6 @@ mod released_tables;
 mod rolling;
 mod schedules;
 mod service;
+mod steps;
 mod tables;
 mod takeover;

@@ -82,7 +82,6 @@ async fn a_release_continues_a_schedule_after_a_rollback(database: &TestDatabase
     assert_eq!(site.occurrences().await, ["dispatched 01", "dispatched 02", "pending 03"]);
 }
 
-/// The release skips missed occurrences, also while this code makes up for them.
 async fn a_release_repeats_no_occurrence_that_this_code_has_made_up(database: &TestDatabase) {
     let release = last_release();
     let site = Site::with_occurrence(release, database, "r").await;
@@ -94,8 +93,12 @@ async fn a_release_repeats_no_occurrence_that_this_code_has_made_up(database: &T
     let cursor = cursor.replacen('{', &format!("{{{dropped},"), 1);
     let control = site.table("outbox_control");
     site.execute(&format!("UPDATE {control} SET value = '{cursor}' WHERE kind = 'schedule'")).await;
-    assert_eq!(site.pass(release, "05T09:00:00").await, ["note nightly/2090-01-03"]);
-    assert_eq!(site.pass(CURRENT, "06T01:00:00").await, ["note nightly/2090-01-06"]);
+    site.pass(release, "05T09:00:00").await;
+    for _ in 0..3 {
+        site.pass(CURRENT, "06T01:00:00").await;
+    }
+    let expected = (1..=6).map(|day| format!("dispatched 0{day}")).chain(["pending 07".to_owned()]);
+    assert_eq!(site.occurrences().await, Vec::from_iter(expected));
 }
 
 /// Announces the relay that has stored the next occurrence. A running relay does that itself, but a single pass doesn't.
@@ -117,8 +120,8 @@ async fn keep_owner_live(site: Site<'_>, now: &str) {
     store.announce(&announcement).await.unwrap();
 }
 
-/// The builds disagree about the last two zones, in opposite directions. At each time either of them comes first, and then the
-/// other one, as when both run.
+/// The rules of the last two zones have changed recently, so builds can disagree about them. At each time either build comes first,
+/// and then the other one, as when both run.
 async fn relays_of_a_release_and_of_this_code_deliver_each_occurrence_once_side_by_side(
     database: &TestDatabase,
 ) {

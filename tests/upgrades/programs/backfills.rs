@@ -38,16 +38,6 @@ struct ProductFound {
 #[outbox(name = "shop.product-withheld", version = 1)]
 struct ProductWithheld {}
 
-/// Lets a release whose backfills have no receivers build this file. Today's `Backfill::new` returns another type.
-#[allow(dead_code, reason = "only such a release uses it")]
-trait DeliverTo: Sized {
-    fn deliver_to(self, _: [&str; 1]) -> Self {
-        self
-    }
-}
-
-impl DeliverTo for Backfill {}
-
 /// With `Mail::Fail`, it handles only the first page of the run `running`.
 async fn index(event: ProductFound, State(service): State<Service>) -> Result<(), HandlerError> {
     let id = event.label.strip_prefix("running/").map(str::parse::<u16>).transpose()?;

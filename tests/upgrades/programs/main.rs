@@ -8,6 +8,7 @@ mod deliveries;
 mod history;
 mod schedules;
 mod shop;
+mod steps;
 mod workers;
 
 use outbox_seaorm::{
@@ -195,6 +196,8 @@ async fn main() -> Result<(), Failure> {
         "history" => history::write_events(&service).await?,
         "history-of-deliveries" => history::write_deliveries(&service).await?,
         "history-of-backfills" => backfills::write(&service).await?,
+        "history-of-steps" => steps::write(&service).await?,
+        "serve-steps" => service.serve(steps::relay(&service, Mail::Send)?).await?,
         "finish-backfills" => backfills::finish(&service).await?,
         "serve-backfill" => backfills::serve(&service, false).await?,
         "serve-backfill-and-start-it" => backfills::serve(&service, true).await?,
