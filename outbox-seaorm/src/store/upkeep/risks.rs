@@ -3,36 +3,41 @@
 use super::pool_check::check_own_pools;
 use crate::{
     migration::repair,
+    save::on_save::{duplicate_names, table_risks},
     setup::{self, Impact, Sequence, SetupProblem, SetupResult},
     sql::{Fault, fault},
     store::{SeaOrmStore, convert::store_error},
 };
-use outbox_core::{SetupRisk, StoreError, spi::log};
-use sea_orm::DbErr;
+use outbox_core::{
+    SetupRisk, StoreError,
+    spi::{RiskScope, log},
+};
+use sea_orm::{ConnectionTrait, DbErr};
 use std::sync::atomic::Ordering::Relaxed;
 
-/// What a check for risks covers. The risks that concern saves are always included.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct RiskScope {
-    /// Whether it may turn off the cache of a sequence.
-    pub(crate) repairs: bool,
-    /// Whether this process delivers from the tables, so that its login has to see all rows.
-    pub(crate) delivers: bool,
-}
-
-/// Returns the risks of a store's tables. All checks only read the catalogue or rows that `outbox_viewer` may read, and none
-/// keeps state in its session.
-pub(crate) async fn find(store: SeaOrmStore, scope: RiskScope) -> Result<Vec<SetupRisk>, StoreError> {
+/// Returns the risks of a store's tables or of the application's entities, including warnings.
+pub(in crate::store) async fn find(
+    store: &SeaOrmStore,
+    scope: RiskScope,
+) -> Result<Vec<SetupRisk>, StoreError> {
+    if store.connection().is_mock_connection() {
+        return Ok(Vec::new());
+    }
+    let RiskScope::Tables { repairs, delivers } = scope else {
+        let names = unless_skipped(store, duplicate_names(&store.db, store.names.names()).await)?;
+        return Ok([names, unless_skipped(store, table_risks(&store.db).await)?].concat());
+    };
     store.setup.is_checked_for_risks.store(true, Relaxed);
-    check_own_pools(&store).await;
+    check_own_pools(store).await;
     let target = store.check_target();
-    let mut problems = unless_skipped(&store, setup::server_kind(&target).await)?;
-    problems.extend(unless_skipped(&store, setup::citus(&target).await)?);
-    problems.extend(unless_skipped(&store, setup::storage(&target).await)?);
-    problems.extend(unless_skipped(&store, setup::search_path(&target).await)?);
-    problems.extend(unless_skipped(&store, caches(&store, scope.repairs).await)?);
-    if scope.delivers {
-        problems.extend(unless_skipped(&store, setup::row_security(&target, false).await)?);
+    let mut problems = unless_skipped(store, setup::server_kind(&target).await)?;
+    problems.extend(unless_skipped(store, setup::citus(&target).await)?);
+    problems.extend(unless_skipped(store, setup::storage(&target).await)?);
+    problems.extend(unless_skipped(store, setup::search_path(&target).await)?);
+    problems.extend(unless_skipped(store, caches(store, repairs).await)?);
+    problems.extend(setup::temporary_folder(store.connection()).await.unwrap_or_default());
+    if delivers {
+        problems.extend(unless_skipped(store, setup::row_security(&target, false).await)?);
     }
     Ok(problems.iter().filter_map(as_risk).collect())
 }
@@ -47,7 +52,7 @@ fn as_risk(problem: &SetupProblem) -> Option<SetupRisk> {
     match problem.impact {
         Impact::Fatal => Some(risk.fatal()),
         Impact::Unhealthy | Impact::Risk => Some(risk),
-        Impact::Warning => None,
+        Impact::Warning => Some(risk.warning()),
     }
 }
 
