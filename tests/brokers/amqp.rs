@@ -175,8 +175,8 @@ async fn any_body_ends_as_an_event_or_a_dead_letter() {
         let messages: Vec<Value> =
             bodies.iter().map(|body| json!({ "encoded": ([&*typed, body].concat()) })).collect();
         send::<AmqpBroker>(name, &[messages, vec![moved, event(3)]].concat()).await;
-        let service = Service::default();
-        service.consumer(client().subscribe(name)).accept_repeats().run(service.until(3)).await.unwrap();
+        let service = Service::default().accepting("message-without-id:*");
+        service.consumer(client().subscribe(name)).run(service.until(3)).await.unwrap();
         let mut numbers = service.numbers();
         numbers.sort_unstable();
         let dead: Vec<_> =

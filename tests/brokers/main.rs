@@ -23,6 +23,8 @@ mod rabbitmq;
 mod reconnects;
 mod redeliveries;
 mod restart;
+mod restores;
 mod runs;
 mod service_bus;
+mod unordered;
 mod webhooks;

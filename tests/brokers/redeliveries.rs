@@ -12,7 +12,6 @@ use outbox_tests::{
     broker::Broker,
     foreign::{event, send},
     receiving::Service,
-    running::Running,
     wait::until,
 };
 use serde_json::{Value, json};
@@ -40,13 +39,15 @@ async fn a_redelivery_without_an_id_needs_consent<B: Broker>(_: &B, destination:
     service.until(2).await;
     assert_eq!(service.numbers(), [2]);
     let dead = service.store.rows().into_iter().find(|row| row.status == Status::Dead).unwrap();
-    assert!(dead.last_error.unwrap().1.contains("accept_repeats"));
+    let risk = format!("message-without-id:{destination}");
+    assert!(dead.last_error.unwrap().1.contains(&risk));
     service.store.replay(dead.id, "ann", Some("it wasn't handled")).await.unwrap();
     service.until(1).await;
     consumer.stop().await;
 
     deliver_once::<B>(destination, &[without_id(3)]).await;
-    let consumer = Running::consume(service.consumer(source()).accept_repeats());
+    let service = service.accepting(&risk);
+    let consumer = service.start(source());
     service.until(3).await;
     consumer.stop().await;
     assert_eq!(service.numbers(), [2, 1, 3]);

@@ -16,6 +16,7 @@ mod races;
 mod relay;
 mod releases;
 mod renames;
+mod restores;
 mod save;
 mod schedules;
 mod setups;

@@ -2,7 +2,7 @@
 
 use crate::{events::OrderNumbered, running::Running, wait::until};
 use outbox_core::{
-    Envelope, HandlerError, MessageContext, Router, State, Status,
+    Envelope, HandlerError, MessageContext, Router, RouterBuilder, State, Status,
     consume::{Consumer, InboundStore, Jump, PositionChange, Positions, Source},
     operate::{Purge, PurgeTarget},
     publish::{Publication, Publisher},
@@ -21,6 +21,7 @@ pub struct Service<S = MemoryStore> {
     /// Its tables.
     pub store: S,
     handled: Handled,
+    accepted_risks: Vec<String>,
 }
 
 impl Default for Service {
@@ -41,14 +42,21 @@ async fn record(
 impl<S: InboundStore + Clone> Service<S> {
     /// Creates a service with these tables.
     pub fn on(store: S) -> Self {
-        Self { store, handled: Handled::default() }
+        Self { store, handled: Handled::default(), accepted_risks: Vec::new() }
+    }
+
+    /// Accepts a risk in the instances that are created afterwards.
+    #[must_use]
+    pub fn accepting(mut self, risk: &str) -> Self {
+        self.accepted_risks.push(risk.to_owned());
+        self
     }
 
     /// An instance of the service.
     pub fn consumer<C: Source>(&self, source: C) -> Consumer<C, S> {
-        let router =
-            Router::builder().state(self.handled.clone()).on("tests.record", record).build().unwrap();
-        Consumer::new(source, self.store.clone(), router)
+        let router = Router::builder().state(self.handled.clone()).on("tests.record", record);
+        let router = self.accepted_risks.iter().fold(router, RouterBuilder::accept_risk);
+        Consumer::new(source, self.store.clone(), router.build().unwrap())
     }
 
     /// Starts an instance.

@@ -1,5 +1,6 @@
 //! The librdkafka callbacks for errors, group rebalances and token requests.
 
+use crate::record::Partition;
 use parking_lot::Mutex;
 use rdkafka::{
     ClientContext,
@@ -8,6 +9,7 @@ use rdkafka::{
     error::{KafkaError, RDKafkaErrorCode as Code},
 };
 use std::{
+    collections::BTreeSet,
     error::Error,
     fmt,
     panic::{AssertUnwindSafe, catch_unwind},
@@ -42,11 +44,18 @@ pub(crate) struct Callbacks {
     /// The reason for the last connection failure. It is recorded here because the errors that calls return omit it.
     last_error: Arc<Mutex<Option<String>>>,
     pub(crate) tokens: Option<Tokens>,
+    /// The partitions that were assigned to a member, and whose stored positions it hasn't read since.
+    pub(crate) assigned: Arc<Mutex<BTreeSet<Partition>>>,
 }
 
 impl Callbacks {
     pub(crate) fn new(tokens: Option<Tokens>) -> Self {
-        Self { last_error: Arc::default(), tokens }
+        Self { last_error: Arc::default(), tokens, assigned: Arc::default() }
+    }
+
+    /// Returns a copy with assignments of its own.
+    pub(crate) fn for_member(&self) -> Self {
+        Self { assigned: Arc::default(), ..self.clone() }
     }
 
     pub(crate) fn take_error(&self) -> Option<String> {
@@ -75,12 +84,13 @@ impl ClientContext for Callbacks {
     }
 }
 
-/// Logs changes to this instance's partition assignment. After a member crashes, no partitions are assigned until the
+/// Records and logs changes to this instance's partition assignment. After a member crashes, no partitions are assigned until the
 /// cluster has evicted that member.
 impl ConsumerContext for Callbacks {
     fn post_rebalance(&self, _: &BaseConsumer<Self>, change: &Rebalance<'_>) {
         match change {
             Rebalance::Assign(partitions) => {
+                self.assigned.lock().extend(partitions.to_topic_map().into_keys());
                 tracing::info!(partitions = partitions.count(), "Kafka assigned partitions to this consumer");
             }
             Rebalance::Revoke(partitions) => {

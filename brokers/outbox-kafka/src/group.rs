@@ -5,10 +5,10 @@
 use crate::{
     client::{Client, REQUEST_TIMEOUT},
     context::Callbacks,
-    member::{Committed, Offsets, Partition, list, offsets, run_callbacks, source_error, to_commit},
-    record::partition_name,
+    member::{Committed, Offsets, list, offsets, run_callbacks, source_error, to_commit},
+    record::Partition,
 };
-use outbox_core::consume::{Positions, SourceError};
+use outbox_core::consume::SourceError;
 use rdkafka::{
     Offset,
     consumer::{BaseConsumer, CommitMode, Consumer},
@@ -48,12 +48,12 @@ impl Group {
     }
 
     fn commit(&self, next: &Offsets, database: Option<u64>) -> Result<(), SourceError> {
-        self.client.commit(&to_commit(next, database)?, CommitMode::Sync).map_err(source_error)
+        self.client.commit(&to_commit(next, database, "")?, CommitMode::Sync).map_err(source_error)
     }
 
     /// Writes the id of the database to all partitions, without changing where the group continues. So of two members with different
     /// databases that start together, only one stores messages.
-    pub(crate) fn claim(&self, database: u64, stored: &Positions) -> Result<(), SourceError> {
+    pub(crate) fn claim(&self, database: u64, stored: &Offsets) -> Result<(), SourceError> {
         let committed = self.committed(Some(database))?;
         if committed.databases.len() == self.partitions.len() {
             return Ok(());
@@ -62,10 +62,11 @@ impl Group {
             self.client.offsets_for_times(list(&self.partitions, Offset::Beginning)?, REQUEST_TIMEOUT);
         let mut next = first.and_then(|list| offsets(&list)).map_err(source_error)?;
         // A stored offset before the first message has to stay visible, so that the deleted messages are reported.
-        for ((topic, number), next) in &mut next {
-            *next = (*next).min(stored.get(&partition_name(topic, *number)).copied().unwrap_or(u64::MAX));
+        for (partition, next) in &mut next {
+            *next = (*next).min(stored.get(partition).copied().unwrap_or(u64::MAX));
         }
         next.extend(committed.offsets);
+        next.retain(|partition, _| !committed.databases.contains_key(partition));
         // It fails if the group has members. Then each member writes the id to its own partitions.
         drop(self.commit(&next, Some(database)));
         self.committed(Some(database)).map(drop)

@@ -3,21 +3,27 @@
 use crate::{
     client::{Client, REQUEST_TIMEOUT},
     context::Callbacks,
+    record::{Partition, partition_name},
 };
-use outbox_core::consume::SourceError;
+use outbox_core::consume::{Positions, SourceError, position_key};
 use rdkafka::{
     Offset, TopicPartitionList,
     consumer::{BaseConsumer, CommitMode, Consumer, StreamConsumer},
     error::{KafkaError, KafkaResult, RDKafkaErrorCode as Code},
 };
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
-/// A topic and the number of a partition.
-pub(crate) type Partition = (String, i32);
 pub(crate) type Offsets = BTreeMap<Partition, u64>;
 
 /// The start of an offset's metadata that names the database of the group. Other metadata is ignored.
 const DATABASE_PREFIX: &str = "outbox-database=";
+/// The sign before the id of a database that had stored this offset, with all earlier messages, before the commit. With and without
+/// the sign, the id parses as the same number.
+const STORED: &str = "+";
 
 /// The offsets of a consumer group.
 #[derive(Default)]
@@ -25,16 +31,20 @@ pub(crate) struct Committed {
     pub(crate) offsets: Offsets,
     /// The id of the database that has stored a partition's messages, for the offsets that name one.
     pub(crate) databases: BTreeMap<Partition, u64>,
+    /// The partitions whose offset has the sign [`STORED`].
+    pub(crate) stored: BTreeSet<Partition>,
 }
 
 impl Committed {
     pub(crate) fn of(list: &TopicPartitionList) -> KafkaResult<Self> {
-        let elements = list.elements();
-        let databases = elements.iter().filter_map(|element| {
-            let id = element.metadata().strip_prefix(DATABASE_PREFIX)?.parse().ok()?;
-            Some(((element.topic().to_owned(), element.partition()), id))
-        });
-        Ok(Self { offsets: offsets(list)?, databases: databases.collect() })
+        let mut committed = Self { offsets: offsets(list)?, ..Self::default() };
+        for element in list.elements() {
+            let Some(id) = element.metadata().strip_prefix(DATABASE_PREFIX) else { continue };
+            let partition = (element.topic().to_owned(), element.partition());
+            committed.stored.extend(id.starts_with(STORED).then(|| partition.clone()));
+            committed.databases.extend(id.parse().ok().map(|id| (partition, id)));
+        }
+        Ok(committed)
     }
 
     /// Fails if an offset names another database than `own`.
@@ -64,13 +74,34 @@ impl Member {
         let mut config = client.consumer.clone();
         let inspector = config.remove("group.id").create_with_context(client.callbacks.clone())?;
         let consumer: StreamConsumer<_> =
-            config.set("group.id", group).create_with_context(client.callbacks.clone())?;
+            config.set("group.id", group).create_with_context(client.callbacks.for_member())?;
         consumer.subscribe(&topics.iter().map(String::as_str).collect::<Vec<_>>())?;
         Ok(Self { consumer, inspector })
     }
 
     pub(crate) fn is_broken(&self) -> bool {
         self.consumer.client().fatal_error().is_some()
+    }
+
+    /// Whether partitions were assigned since the last [`take_assigned`](Self::take_assigned).
+    pub(crate) fn has_assigned(&self) -> bool {
+        !self.consumer.context().assigned.lock().is_empty()
+    }
+
+    pub(crate) fn take_assigned(&self) -> BTreeSet<Partition> {
+        std::mem::take(&mut *self.consumer.context().assigned.lock())
+    }
+
+    /// Continues a partition at this offset, and discards its prefetched messages. Fails until the client has begun to fetch it.
+    pub(crate) async fn seek(
+        self: &Arc<Self>,
+        partition: &Partition,
+        offset: u64,
+    ) -> Result<(), SourceError> {
+        let (member, (topic, number)) = (self.clone(), partition.clone());
+        let offset = Offset::Offset(offset.cast_signed());
+        let seek = move || member.consumer.seek(&topic, number, offset, REQUEST_TIMEOUT);
+        tokio::task::spawn_blocking(seek).await.map_err(SourceError::unavailable)?.map_err(source_error)
     }
 
     /// Returns the assigned partitions, and the read position of each partition that this member has started to read.
@@ -106,14 +137,17 @@ impl Member {
         .await
     }
 
+    /// Commits offsets that the database has stored.
     pub(crate) async fn commit(
         self: &Arc<Self>,
         next: &Offsets,
         database: Option<u64>,
         mode: CommitMode,
     ) -> Result<(), SourceError> {
-        self.request(to_commit(next, database)?, move |member, list| member.consumer.commit(&list, mode))
-            .await
+        self.request(to_commit(next, database, STORED)?, move |member, list| {
+            member.consumer.commit(&list, mode)
+        })
+        .await
     }
 
     async fn request<T: Default + Send + 'static>(
@@ -140,14 +174,27 @@ pub(crate) fn list(partitions: &[Partition], offset: Offset) -> Result<TopicPart
     TopicPartitionList::from_topic_map(&offsets).map_err(source_error)
 }
 
-/// Lists offsets with the id of the database in their metadata.
-pub(crate) fn to_commit(next: &Offsets, database: Option<u64>) -> Result<TopicPartitionList, SourceError> {
+/// Returns the offsets that the database has for these partitions of a group.
+pub(crate) fn stored_offsets(group: &str, partitions: &[Partition], positions: &Positions) -> Offsets {
+    let stored = |partition: &Partition| {
+        let key = position_key(group, &partition_name(&partition.0, partition.1));
+        Some((partition.clone(), *positions.get(&key)?))
+    };
+    partitions.iter().filter_map(stored).collect()
+}
+
+/// Lists offsets with the id of the database in their metadata, after a sign that is empty or [`STORED`].
+pub(crate) fn to_commit(
+    next: &Offsets,
+    database: Option<u64>,
+    sign: &str,
+) -> Result<TopicPartitionList, SourceError> {
     let mut list = TopicPartitionList::new();
     for ((topic, number), next) in next {
         let mut element = list.add_partition(topic, *number);
         element.set_offset(Offset::Offset(next.cast_signed())).map_err(source_error)?;
         if let Some(id) = database {
-            element.set_metadata(format!("{DATABASE_PREFIX}{id}"));
+            element.set_metadata(format!("{DATABASE_PREFIX}{sign}{id}"));
         }
     }
     Ok(list)

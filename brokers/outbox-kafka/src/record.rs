@@ -10,6 +10,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 /// The name of the header that counts the record's headers that were dropped because their names aren't UTF-8.
 const DROPPED_COUNT_HEADER: &str = "outbox-dropped-headers";
 
+/// A topic and the number of a partition.
+pub(crate) type Partition = (String, i32);
+
 pub(crate) fn partition_name(topic: &str, number: i32) -> String {
     format!("{topic}/{number}")
 }

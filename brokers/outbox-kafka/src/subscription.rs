@@ -5,13 +5,17 @@
 //! messages. If they are gone, it rejoins the group and starts at the oldest message.
 //!
 //! The metadata of each offset has the id of the consumer's database. A subscription that finds another id leaves the group.
+//!
+//! A member commits an offset only after the database has stored it, and marks it so. If the database is behind a marked offset, it
+//! was restored or has failed over, and the partition goes back to the database's offset. An offset without the mark stands, because
+//! an operator may have reset it. A partition never skips ahead to the database's offset, because Kafka may have been restored.
 
 use crate::{
     Kafka,
     client::publish_error,
     group::Group,
-    member::{Committed, Member, Offsets, Partition, source_error},
-    record::{partition_name, read},
+    member::{Committed, Member, Offsets, source_error, stored_offsets},
+    record::{Partition, partition_name, read},
     topics,
 };
 use futures_util::FutureExt;
@@ -21,7 +25,7 @@ use rdkafka::{
     consumer::CommitMode,
     error::{KafkaError, RDKafkaErrorCode as Code},
 };
-use std::{collections::BTreeSet, fmt, sync::Arc};
+use std::{collections::BTreeSet, fmt, future::poll_fn, pin::pin, sync::Arc, task::Poll};
 
 /// A member of a consumer group; see [`Kafka::subscribe`](crate::Kafka::subscribe).
 pub struct Subscription {
@@ -42,7 +46,7 @@ pub struct Subscription {
 struct Progress {
     /// The next offset to read in each partition, as stored in the consumer's database. These offsets reveal missed
     /// messages even after the consumer group's offsets in Kafka have expired.
-    stored: Positions,
+    stored: Offsets,
     /// Received messages, with their partitions and offsets, that haven't been checked for missing offsets and passed
     /// to the consumer yet.
     buffered: Vec<(Partition, u64, Received)>,
@@ -64,8 +68,7 @@ impl Progress {
     ///
     /// The database is ahead of the group if a consumer has stopped between storing messages and committing their offsets.
     fn expected(&self, partition: &Partition, committed: &Offsets) -> Option<u64> {
-        let stored = || self.stored.get(&partition_name(&partition.0, partition.1));
-        self.next.get(partition).or_else(stored).max(committed.get(partition)).copied()
+        self.next.get(partition).or(self.stored.get(partition).max(committed.get(partition))).copied()
     }
 
     fn move_to(&mut self, partition: Partition, next: u64) {
@@ -118,11 +121,59 @@ impl Subscription {
         Ok(committed)
     }
 
-    /// Waits for a message, and buffers it along with any others that are ready, up to `limit`.
+    /// Whether the stored positions have to be read before anything is received or committed.
+    fn needs_positions(&self) -> bool {
+        self.database.is_some() && self.member.as_ref().is_some_and(|member| member.has_assigned())
+    }
+
+    /// Moves each assigned partition back to the first message that the database lacks.
+    async fn resume(&mut self, assigned: &[Partition]) -> Result<(), SourceError> {
+        let member = self.member()?;
+        let new = member.take_assigned();
+        self.progress.next.retain(|partition, _| assigned.contains(partition) && !new.contains(partition));
+        self.progress.buffered.retain(|(partition, ..)| assigned.contains(partition));
+        self.progress.uncommitted.clear();
+        self.progress.jumps.clear();
+        let Committed { offsets: committed, stored: marked, .. } = self.committed(assigned).await?;
+        let progress = &mut self.progress;
+        let is_new = |partition: &&Partition| {
+            !progress.stored.contains_key(partition) || !committed.contains_key(partition)
+        };
+        let first = member.bounds(&distinct(assigned.iter().filter(is_new)), Offset::Beginning).await?;
+        for partition in assigned {
+            let [first, stored, committed] =
+                [&first, &progress.stored, &committed].map(|all| all.get(partition).copied());
+            let Some(present) = progress.next.get(partition).copied().or(committed).or(first) else {
+                continue;
+            };
+            let reached = if marked.contains(partition) { stored } else { stored.max(committed) };
+            let start = reached.or(first).map_or(present, |reached| reached.min(present));
+            if start < present {
+                member.seek(partition, start).await?;
+                progress.buffered.retain(|(of, ..)| of != partition);
+            }
+            if Some(start) < committed {
+                let text = "the database lacks messages that the group had stored; they are received again";
+                tracing::warn!(group = self.group, ?partition, from = start, to = committed, "{text}");
+            }
+            // A stored offset that is ahead stays until messages arrive, so that the consumer can report repeats.
+            if stored <= Some(start) {
+                progress.move_to(partition.clone(), start);
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits for a message or an assignment. Buffers the message along with any others that are ready, up to `limit`.
     async fn wait(&mut self, limit: usize) -> Result<(), SourceError> {
         let member = self.member()?;
+        // The client runs the callback of an assignment during a poll, and then wakes the task.
+        let mut first = pin!(member.consumer.recv());
+        let mut next = poll_fn(|cx| {
+            if self.needs_positions() { Poll::Ready(None) } else { first.as_mut().poll(cx).map(Some) }
+        })
+        .await;
         let buffered = &mut self.progress.buffered;
-        let mut next = Some(member.consumer.recv().await);
         let mut bytes = 0;
         let mut failed = None;
         while let Some(result) = next {
@@ -202,9 +253,9 @@ impl Subscription {
     }
 
     /// Fetches the offsets that a group has for the subscribed topics, without joining it.
-    async fn offsets_of(&self, group: &str) -> Result<Offsets, SourceError> {
+    async fn offsets_of(&self, group: &str) -> Result<Committed, SourceError> {
         let database = self.database;
-        let fetch = move |group: &Group| Ok(group.committed(database)?.offsets);
+        let fetch = move |group: &Group| group.committed(database);
         Group::with(&self.kafka.client, group, &self.partitions, fetch).await
     }
 }
@@ -221,12 +272,14 @@ impl Source for Subscription {
     async fn copy_offsets(&mut self, stored: &Positions) -> Result<(), SourceError> {
         let Some(former) = self.former_name.clone() else { return Ok(()) };
         self.find_partitions().await?;
-        // Either can lag behind the other, and only the database has the offsets that have expired in Kafka.
-        let progress = Progress { stored: stored.clone(), ..Progress::default() };
+        let mut next = stored_offsets(&former, &self.partitions, stored);
         let committed = self.offsets_of(&former).await?;
-        let next =
-            |partition: &Partition| Some((partition.clone(), progress.expected(partition, &committed)?));
-        let next = self.partitions.iter().filter_map(next).collect();
+        // A marked offset is ahead only if the database has lost messages. Otherwise either can lag behind the other.
+        for (partition, offset) in committed.offsets {
+            if !committed.stored.contains(&partition) && next.get(&partition) < Some(&offset) {
+                next.insert(partition, offset);
+            }
+        }
         let database = self.database;
         let copy = move |group: &Group| group.start_at(next, database);
         Group::with(&self.kafka.client, &self.group, &self.partitions, copy).await
@@ -234,7 +287,7 @@ impl Source for Subscription {
 
     async fn starting_over(&mut self, partitions: BTreeSet<String>) -> Result<BTreeSet<String>, SourceError> {
         self.find_partitions().await?;
-        let committed = self.offsets_of(&self.group).await?;
+        let committed = self.offsets_of(&self.group).await?.offsets;
         let unread = self.partitions.iter().filter(|partition| !committed.contains_key(partition));
         let names = unread.map(|(topic, number)| partition_name(topic, *number));
         Ok(names.filter(|name| partitions.contains(name)).collect())
@@ -253,7 +306,7 @@ impl Source for Subscription {
         self.find_partitions().await?;
         if self.member.is_none() {
             if let Some(database) = self.database {
-                let stored = positions.clone();
+                let stored = stored_offsets(&self.group, &self.partitions, positions);
                 let claim = move |group: &Group| group.claim(database, &stored);
                 Group::with(&self.kafka.client, &self.group, &self.partitions, claim).await?;
             }
@@ -262,10 +315,13 @@ impl Source for Subscription {
                 KafkaError::Subscription(_) => SourceError::rejected(error),
                 error => publish_error(error).into(),
             })?));
-            self.progress = Progress { stored: positions.clone(), ..Progress::default() };
+            self.progress = Progress::default();
             tracing::info!(group = self.group, "waiting for partitions");
         }
-        Ok(())
+        let (assigned, _) = self.member()?.positions()?;
+        self.progress.stored =
+            stored_offsets(&self.group, &[&*self.partitions, &assigned].concat(), positions);
+        if self.database.is_some() { self.resume(&assigned).await } else { Ok(()) }
     }
 
     async fn receive(&mut self, limit: usize) -> Result<Vec<Received>, SourceError> {
@@ -274,9 +330,17 @@ impl Source for Subscription {
             self.wait(limit).await?;
             self.progress.is_idle = false;
         }
+        if self.needs_positions() {
+            return Err(SourceError::Moved);
+        }
         let count = limit.min(self.progress.buffered.len());
         self.check_buffered(count).await?;
         Ok(self.progress.buffered.drain(..count).map(|(.., message)| message).collect())
+    }
+
+    fn positions(&self) -> Positions {
+        let offsets = self.progress.uncommitted.iter();
+        offsets.map(|((topic, number), next)| (partition_name(topic, *number), *next)).collect()
     }
 
     fn broker_keeps_offsets(&self) -> bool {
@@ -308,19 +372,23 @@ impl Source for Subscription {
         }
     }
 
-    /// Returns the consumer lag of the assigned partitions. Also commits offsets that have advanced without a message,
-    /// past a transaction marker or past deleted messages.
+    /// Returns the consumer lag of the assigned partitions. Also advances offsets past a transaction marker or past deleted messages,
+    /// for the consumer to store and acknowledge.
     async fn behind(&mut self) -> Result<u64, SourceError> {
+        if self.needs_positions() {
+            return Err(SourceError::Moved);
+        }
         let member = self.member()?;
         let (partitions, read) = member.positions()?;
         let all = distinct(self.partitions.iter().chain(&partitions));
-        let Committed { offsets: committed, databases } = self.committed(&all).await?;
+        let Committed { offsets: committed, databases, .. } = self.committed(&all).await?;
         let first = member.bounds(&partitions, Offset::Beginning).await?;
         let is_settled = self.progress.buffered.is_empty() && self.progress.uncommitted.is_empty();
         let mut behind = 0;
         for (partition, end) in member.bounds(&partitions, Offset::End).await? {
             let first = first.get(&partition).copied().unwrap_or_default();
-            let reached = read.get(&partition).max(committed.get(&partition)).copied();
+            let reached = self.progress.next.get(&partition).or(committed.get(&partition));
+            let reached = read.get(&partition).max(reached).copied();
             let next = reached.unwrap_or_default().max(first);
             behind += end.saturating_sub(next);
             // Deleted messages can still be in the client's buffer.
@@ -335,10 +403,6 @@ impl Source for Subscription {
                 self.record_missed(&partition, expected.unwrap_or(first), first);
                 self.progress.move_to(partition, next);
             }
-        }
-        // The consumer acknowledges jumps when it has stored them.
-        if is_settled && self.progress.jumps.is_empty() {
-            self.acknowledge().await?;
         }
         Ok(behind)
     }

@@ -4,7 +4,6 @@ use super::{
     FormatError, Positions, Received, Source, SourceError,
     format::{Reader, refusing_repeats},
     jump,
-    offsets::SeenOffsets,
     receiver::{Build, Receiver},
     store::InboundStore,
     unhandled::Admission,
@@ -16,7 +15,7 @@ use crate::{
     panics::catch_panic,
     raise::Envelope,
     relay::{Relay, RelayError, RelayHealth, Started, Task},
-    risk::SetupRisks,
+    risk::{SetupRisk, SetupRisks},
     router::Router,
 };
 use std::{fmt, future::Future, sync::Arc, time::Duration};
@@ -70,7 +69,6 @@ pub struct Consumer<C, S> {
     source: C,
     relay: Relay<S>,
     reader: Reader,
-    accepts_repeats: bool,
     build: Build,
     max_unfinished: u32,
     max_message_bytes: usize,
@@ -119,7 +117,6 @@ impl<C: Source, S: InboundStore + Clone> Consumer<C, S> {
             source,
             relay,
             reader,
-            accepts_repeats: false,
             build: Build::default(),
             max_unfinished: 1_000_000,
             max_message_bytes: 16 * 1024 * 1024,
@@ -170,13 +167,6 @@ impl<C: Source, S: InboundStore + Clone> Consumer<C, S> {
             let error = "the closure of `read_with` panicked; the log of the service has the reason";
             catch_panic(|| read(message)).unwrap_or_else(|_| Err(FormatError::new(error)))
         });
-        self
-    }
-
-    /// Handles a redelivered message that has neither an id nor a position, although that can repeat its effects, also with `Tx`.
-    /// Without this, such a message becomes a dead letter. It happens on RabbitMQ and Artemis, if the producer sets no `message-id`.
-    pub fn accept_repeats(mut self) -> Self {
-        self.accepts_repeats = true;
         self
     }
 
@@ -310,18 +300,10 @@ impl<C: Source, S: InboundStore + Clone> Consumer<C, S> {
 
     /// Returns the relay, with the handlers for unreadable and missed messages, and the receiver that feeds it.
     fn into_parts(self) -> (Relay<S>, Receiver<C, S>) {
-        let Self {
-            source,
-            relay,
-            reader,
-            accepts_repeats,
-            build,
-            max_unfinished,
-            max_message_bytes,
-            mut admission,
-        } = self;
-        let reader = if accepts_repeats { reader } else { refusing_repeats(reader) };
+        let Self { source, relay, reader, build, max_unfinished, max_message_bytes, mut admission } = self;
         let subscription = source.name().to_owned();
+        let accepted = relay.router().accepted().clone();
+        let reader = refusing_repeats(reader, &subscription, &accepted);
         let store = relay.store().clone();
         if relay.retention().deletes_immediately() {
             store.keep_records();
@@ -346,7 +328,8 @@ impl<C: Source, S: InboundStore + Clone> Consumer<C, S> {
         let relay = relay.map_router(|router| rereader.add_to(router));
         let receiver = Receiver {
             admission,
-            accepted: relay.router().accepted().clone(),
+            order_warning: Some(unordered(&subscription)).filter(|risk| !accepted.contains(risk)),
+            accepted,
             health: relay.health(),
             observers: relay.observers().clone(),
             source,
@@ -356,13 +339,20 @@ impl<C: Source, S: InboundStore + Clone> Consumer<C, S> {
             max_unfinished,
             max_message_bytes,
             max_row_bytes: max_message_bytes,
-            seen: SeenOffsets::new(&subscription),
+            seen: Positions::new(),
             capacity: 0,
             positions: Positions::new(),
             is_active: None,
+            is_checked: false,
         };
         (relay, receiver)
     }
+}
+
+fn unordered(subscription: &str) -> SetupRisk {
+    let problem = "the queue keeps no order, so the events of an ordering key can be handled in any order";
+    let fix = "if their order matters, use a FIFO queue on SQS, or a queue with sessions on Service Bus";
+    SetupRisk::new("unordered-queue", subscription, problem, fix).warning()
 }
 
 /// Calls `on_start` after the first attempt to connect, unless the broker has rejected it.

@@ -15,6 +15,7 @@ use crate::{
         Envelope, ReceiverIds,
         trace::{TRACEPARENT, TRACESTATE, TraceContext},
     },
+    risk::{AcceptedRisks, SetupRisk},
     router::payload::{TOMBSTONE_HEADER, connect_payload, is_structured},
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
@@ -26,20 +27,22 @@ use std::{collections::BTreeMap, sync::Arc};
 pub(super) type Reader = Arc<dyn Fn(&Received) -> Result<Option<Envelope>, FormatError> + Send + Sync>;
 
 /// Wraps a reader, so that a redelivered message is unreadable if its event's id is new each time. The id may come from the
-/// reader's own code, so only a second call shows that.
-pub(super) fn refusing_repeats(reader: Reader) -> Reader {
+/// reader's own code, so only a second call shows that. Returns the reader itself if that risk is accepted.
+pub(super) fn refusing_repeats(reader: Reader, subscription: &str, accepted: &AcceptedRisks) -> Reader {
+    let problem = "it has no id, and the broker may have delivered it before";
+    let fix = "replay it if it wasn't handled, and otherwise skip it. Let the producer set `message-id`";
+    let risk = SetupRisk::new("message-without-id", subscription, problem, fix);
+    if accepted.contains(&risk) {
+        return reader;
+    }
+    let error = format!("{problem}; {fix}. If a repeat does no harm, accept the risk `{}`", risk.id());
     Arc::new(move |message| {
         let Some(event) = reader(message)? else { return Ok(None) };
         let id = event.message_id;
         let is_stable = !message.redelivered
             || message.headers.values().any(|value| value.parse().is_ok_and(|sent: MessageId| sent == id))
             || reader(message)?.is_some_and(|again| again.message_id == id);
-        is_stable.then_some(Some(event)).ok_or_else(|| {
-            FormatError::new(
-                "it has no id, and the broker may have delivered it before; replay it if it wasn't handled, and otherwise skip \
-                 it. Let the producer set `message-id`, or call `Consumer::accept_repeats`",
-            )
-        })
+        is_stable.then_some(Some(event)).ok_or_else(|| FormatError::new(&error))
     })
 }
 
@@ -238,7 +241,7 @@ impl Received {
     /// Parses the payload as an `event`, for messages that don't name their event type. The event's id comes from the
     /// header `id` or `message-id`, or else from the message's position in the broker's log.
     ///
-    /// A message with neither gets a new id, so a consumer [refuses its redelivery](super::Consumer::accept_repeats).
+    /// A message with neither gets a new id, so a consumer refuses its redelivery, unless you accept the risk `message-without-id`.
     ///
     /// The whole body becomes the payload. To rename a CloudEvent, call [`event`](Self::event) instead, and set the
     /// `event_type` of its result.

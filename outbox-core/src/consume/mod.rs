@@ -26,6 +26,7 @@ pub use format::FormatError;
 pub use identity::{KnownEvents, Records};
 pub use jump::Jump;
 pub use local::LocalPublisher;
+pub use offsets::position_key;
 pub use received::{Bytes, Position, Received};
 pub(crate) use receiver::Build;
 pub use store::{InboundStore, PositionChange};
@@ -111,8 +112,8 @@ pub trait Source: Send + 'static {
         async { Ok(()) }
     }
 
-    /// Returns those of `partitions` that this subscription, which has no stored positions, would read from their beginning. The
-    /// consumer passes those of other subscriptions, to refuse a new name that would repeat their events.
+    /// Returns those of `partitions` that this subscription would read from their beginning if it had no stored positions. The
+    /// consumer passes those of all subscriptions, to refuse one that would repeat the events of another.
     ///
     /// # Errors
     ///
@@ -148,17 +149,25 @@ pub trait Source: Send + 'static {
     /// If the future is dropped, no message may be lost: the next call returns it.
     fn receive(&mut self, limit: usize) -> impl Future<Output = Result<Vec<Received>, SourceError>> + Send;
 
-    /// Returns the next offset of each partition, for brokers that don't store offsets. The consumer stores the offsets
-    /// in one transaction with the messages, and passes them to [`connect`](Self::connect). If another consumer
-    /// instance has advanced the stored offsets meanwhile, this instance stores nothing, and waits to take over.
+    /// Returns the next offset of each partition. The consumer stores the offsets in one transaction with the messages, and passes
+    /// them to [`connect`](Self::connect). If the stored offsets have changed meanwhile, because of another instance or a restore,
+    /// this instance stores nothing, and connects again.
+    ///
+    /// If the [broker keeps the offsets](Self::broker_keeps_offsets), only those that have moved without a message are needed.
     fn positions(&self) -> Positions {
         Positions::new()
     }
 
-    /// Whether the broker keeps the offsets of this subscription. The consumer then tracks the received offsets, passes
-    /// them to [`connect`](Self::connect), and reports a partition that rewinds to an earlier offset.
+    /// Whether the broker keeps the offsets of this subscription. The consumer then stores the offsets of messages with them, passes
+    /// them to [`connect`](Self::connect) under their [`position_key`], and reports a partition that rewinds to an earlier offset.
     fn broker_keeps_offsets(&self) -> bool {
         false
+    }
+
+    /// Whether the broker delivers the messages of a key in their order. If not, the consumer warns at the first event with an
+    /// ordering key. Default: yes.
+    fn keeps_order(&self) -> bool {
+        true
     }
 
     /// How long the broker keeps a message, if it deletes older ones and has no offsets that would show a gap. The consumer reports
@@ -215,6 +224,10 @@ pub enum SourceError {
     /// Another consumer instance is receiving, and the broker allows only one. This instance waits to take over.
     #[error("another instance is receiving")]
     Standby,
+    /// The stored positions may have changed, as after an assignment of partitions. The consumer reads them and connects again,
+    /// without reporting a failure.
+    #[error("the stored positions may have changed")]
+    Moved,
 }
 
 impl SourceError {

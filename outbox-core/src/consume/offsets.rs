@@ -1,96 +1,30 @@
-//! Tracks the received offsets of each partition, for brokers that keep the position themselves.
+//! The stored offsets of a subscription whose broker keeps the offsets too.
 //!
-//! These offsets never decide which messages are stored: they only show that the broker has gone back. So they can be
-//! written late, outside the transactions of the messages.
+//! A partition's next offset is stored in the transaction of its messages, under the partition's name and a `+`. So it shows which
+//! messages the database has, also after a restore. An entry without the `+` can be older than the messages, and another instance
+//! can overwrite it with a late value. It counts only for a partition that has no exact entry.
 
-use super::{InboundStore, Position, PositionChange, Positions, Received, text::fitted};
-use crate::{
-    origin::log,
-    store::{STORE_TIMEOUT, with_time_limit},
-};
-use std::time::Duration;
-use tokio::time::Instant;
+use super::{Positions, Received, text::fitted};
 
-/// The minimum time between two writes of the received offsets to the database.
-const WRITE_INTERVAL: Duration = Duration::from_secs(10);
-/// The maximum combined length of a subscription's and a partition's name. They share a column, separated by
-/// a slash.
-const MAX_NAME_BYTES: usize = 199;
+/// The end of the name of an offset that was stored with its messages.
+pub(super) const EXACT: char = '+';
+/// The maximum combined length of a subscription's and a partition's name. They share a column with a slash and [`EXACT`].
+const MAX_NAME_BYTES: usize = 198;
 
-pub(super) struct SeenOffsets {
-    subscription: String,
-    next: Positions,
-    unwritten: Positions,
-    written_at: Option<Instant>,
+/// Returns the key under which a source finds a partition's offset in its [`Positions`], if the
+/// [broker keeps the offsets](super::Source::broker_keeps_offsets). It is the partition's name, unless that is too long to be stored.
+pub fn position_key(subscription: &str, partition: &str) -> String {
+    fitted(partition, MAX_NAME_BYTES.saturating_sub(subscription.len()))
 }
 
-impl SeenOffsets {
-    pub(super) fn new(subscription: &str) -> Self {
-        Self {
-            subscription: subscription.to_owned(),
-            next: Positions::new(),
-            unwritten: Positions::new(),
-            written_at: None,
-        }
-    }
+/// Returns the offset that follows the last of these messages in each partition.
+pub(super) fn after(messages: &[Received]) -> Positions {
+    let positions = messages.iter().flat_map(|message| &message.position);
+    positions.map(|position| (position.partition.clone(), position.offset + 1)).collect()
+}
 
-    fn key(&self, position: &Position) -> String {
-        fitted(&position.partition, MAX_NAME_BYTES.saturating_sub(self.subscription.len()))
-    }
-
-    /// Loads the stored offsets, which include those of other instances. Offsets that aren't written yet take
-    /// precedence.
-    pub(super) fn load(&mut self, stored: Positions) {
-        self.next = stored;
-        self.next.extend(self.unwritten.clone());
-    }
-
-    /// Returns the message's partition and that partition's next expected offset, if the message's offset was
-    /// received before.
-    pub(super) fn already_seen<'a>(&self, message: &'a Received) -> Option<(&'a str, u64)> {
-        let position = message.position.as_ref()?;
-        let next = *self.next.get(&self.key(position))?;
-        (position.offset < next).then_some((&position.partition, next))
-    }
-
-    /// Sets a partition's next expected offset to just after this position, even if that moves it backwards.
-    pub(super) fn seek_past(&mut self, position: &Position) {
-        self.set(&self.key(position), position.offset + 1);
-    }
-
-    pub(super) fn get(&self, key: &str) -> Option<u64> {
-        self.next.get(key).copied()
-    }
-
-    pub(super) fn set(&mut self, key: &str, next: u64) {
-        self.next.insert(key.to_owned(), next);
-        self.unwritten.insert(key.to_owned(), next);
-    }
-
-    pub(super) fn is_due(&self) -> bool {
-        self.written_at.is_none_or(|at| at.elapsed() >= WRITE_INTERVAL)
-    }
-
-    /// Writes the changed offsets. After a failure, the next call tries again.
-    pub(super) async fn write(&mut self, store: &dyn InboundStore) {
-        if self.unwritten.is_empty() {
-            return;
-        }
-        self.written_at = Some(Instant::now());
-        let write = async {
-            let from = store.positions(&self.subscription).await?;
-            let change = PositionChange { from, to: self.unwritten.clone() };
-            Ok(store.store_received(&self.subscription, &[], &change).await?.map(|_| change.from))
-        };
-        match with_time_limit(STORE_TIMEOUT, write).await {
-            Ok(Some(stored)) => {
-                self.load(stored);
-                self.unwritten.clear();
-            }
-            Ok(None) => {}
-            Err(error) => {
-                log!(warn, subscription = self.subscription, %error, "can't store the received offsets");
-            }
-        }
-    }
+/// Converts stored entries to the offset of each [`position_key`].
+pub(super) fn by_key(stored: &Positions) -> Positions {
+    // An exact entry sorts after the other entry of its partition, and so replaces it.
+    stored.iter().map(|(name, next)| (name.trim_end_matches(EXACT).to_owned(), *next)).collect()
 }

@@ -1,6 +1,7 @@
 //! Receives messages, stores them and acknowledges them.
 
 mod connect;
+mod positions;
 mod retention;
 
 pub(crate) use connect::Build;
@@ -9,8 +10,7 @@ use super::{
     Jump, PositionChange, Positions, Received, Source, SourceError,
     format::Reader,
     handled::handled_names,
-    jump,
-    offsets::SeenOffsets,
+    jump, offsets,
     store::{InboundStore, backlog},
     unhandled::Admission,
     unreadable,
@@ -20,7 +20,7 @@ use crate::{
     origin::log,
     raise::Envelope,
     relay::RelayHealth,
-    risk::AcceptedRisks,
+    risk::{AcceptedRisks, SetupRisk},
     store::{STORE_TIMEOUT, StoreError, StoreErrorKind, with_time_limit},
     wake::wake_relays_of,
 };
@@ -33,9 +33,11 @@ use tokio::{
 
 /// The maximum number of received messages that are stored in one transaction.
 const MAX_BATCH_MESSAGES: usize = 500;
-/// How often the consumer queries the size of its backlog in the broker. It is also the timeout of one
-/// receive call.
+/// How often the consumer checks its stored positions, and queries the size of its backlog in the broker. It is also the timeout of
+/// one receive call.
 const BACKLOG_POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// The shortest wait before connecting again.
+const MIN_BACKOFF: Duration = Duration::from_millis(100);
 /// The longest wait after an error.
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
 /// How long a standby instance waits between attempts to take over the subscription.
@@ -59,7 +61,7 @@ pub(super) struct Receiver<C, S> {
     pub(super) max_row_bytes: usize,
     /// The offsets received so far, used to detect a rewound partition. They are empty unless the broker
     /// keeps the offsets.
-    pub(super) seen: SeenOffsets,
+    pub(super) seen: Positions,
     pub(super) health: RelayHealth,
     pub(super) observers: Observers,
     /// The number of messages that can still be stored before the backlog is checked against `max_unfinished` again.
@@ -68,6 +70,10 @@ pub(super) struct Receiver<C, S> {
     pub(super) positions: Positions,
     /// Whether this instance is receiving (`true`) or on standby (`false`). `None` if it can't connect.
     pub(super) is_active: Option<bool>,
+    /// Whether the subscription has passed the check for repeats of another one's events.
+    pub(super) is_checked: bool,
+    /// The warning about a source without order, until it is logged. `None` if it is accepted.
+    pub(super) order_warning: Option<SetupRisk>,
 }
 
 /// Why receiving has ended.
@@ -108,8 +114,7 @@ impl<C: Source, S: InboundStore + Clone> Receiver<C, S> {
         first_attempt: Option<oneshot::Sender<()>>,
     ) -> Result<(), SourceError> {
         let result = self.receive_until_stopped(&mut stop, first_attempt).await;
-        let end = async { tokio::join!(self.seen.write(&self.store), self.source.disconnect()) };
-        drop(timeout(DISCONNECT_TIMEOUT, end).await);
+        drop(timeout(DISCONNECT_TIMEOUT, self.source.disconnect()).await);
         result
     }
 
@@ -148,8 +153,10 @@ impl<C: Source, S: InboundStore + Clone> Receiver<C, S> {
             let wait = if let SourceError::Standby = error {
                 self.health.record::<(), SourceError>("receive", &Ok(()));
                 STANDBY_INTERVAL
+            } else if let SourceError::Moved = error {
+                MIN_BACKOFF
             } else {
-                backoff = (backoff * 2).clamp(Duration::from_millis(100), MAX_BACKOFF);
+                backoff = (backoff * 2).clamp(MIN_BACKOFF, MAX_BACKOFF);
                 log!(warn, subscription = self.source.name(), %error, "can't receive messages; trying again");
                 self.health.record::<(), _>("receive", &Err(error));
                 backoff
@@ -201,7 +208,11 @@ impl<C: Source, S: InboundStore + Clone> Receiver<C, S> {
             if stored > 0 || connected_at.elapsed() >= MAX_BACKOFF {
                 *backoff = Duration::ZERO;
             }
-            if self.source.knows_backlog() && polled_at.elapsed() >= BACKLOG_POLL_INTERVAL {
+            if polled_at.elapsed() < BACKLOG_POLL_INTERVAL {
+                continue;
+            }
+            self.check_positions(stop).await?;
+            if self.source.knows_backlog() {
                 let behind = or_stop(stop, self.source.behind()).await??;
                 let subscription = self.source.name();
                 self.observers.notify(&Observed::Behind { subscription, messages: behind });
@@ -211,10 +222,10 @@ impl<C: Source, S: InboundStore + Clone> Receiver<C, S> {
                     let error = format!("{behind} messages are waiting, and the broker delivers none");
                     return Err(SourceError::unavailable(error).into());
                 }
-                polled_at = Instant::now();
                 has_received = false;
                 was_behind = behind > 0;
             }
+            polled_at = Instant::now();
         }
     }
 
@@ -252,20 +263,19 @@ impl<C: Source, S: InboundStore + Clone> Receiver<C, S> {
         let jumps = jump::joined(self.source.take_jumps());
         self.report_jumps(stop, &jumps).await?;
         self.track_retention(stop, received.iter().filter_map(|message| message.published_at).min()).await?;
-        if received.is_empty() {
-            self.store_events(stop, Vec::new()).await?;
-        }
+        let keeps_offsets = self.source.broker_keeps_offsets();
         let mut rest = received;
         let mut total = 0;
         // Messages at offsets that were received before are stored separately, to find out whether they are
         // duplicates.
         while let [first, ..] = rest {
-            let already_seen = self.seen.already_seen(first);
+            let already_seen = self.already_seen(first);
             let run;
-            (run, rest) = rest.split_at(
-                rest.iter().take_while(|next| self.seen.already_seen(next) == already_seen).count(),
-            );
-            let stored = self.store(stop, run).await?;
+            (run, rest) =
+                rest.split_at(rest.iter().take_while(|next| self.already_seen(next) == already_seen).count());
+            let next =
+                self.as_stored(if keeps_offsets { offsets::after(run) } else { self.source.positions() });
+            let stored = self.store(stop, run, next.clone()).await?;
             total += stored;
             if let (Some((partition, next)), Some(position)) = (already_seen, &first.position) {
                 if stored == 0 {
@@ -273,17 +283,14 @@ impl<C: Source, S: InboundStore + Clone> Receiver<C, S> {
                 }
                 self.report_jumps(stop, &[Jump::new(partition, next, position.offset)]).await?;
             }
-            if self.source.broker_keeps_offsets() {
-                run.iter()
-                    .flat_map(|message| &message.position)
-                    .for_each(|position| self.seen.seek_past(position));
+            if keeps_offsets {
+                self.seen.extend(offsets::by_key(&next));
             }
         }
-        if !received.is_empty() || !jumps.is_empty() {
+        // Offsets also move without messages. The database has them before the broker, so it is behind only if it has gone back.
+        self.store_events(stop, Vec::new(), self.as_stored(self.source.positions())).await?;
+        if keeps_offsets || !received.is_empty() || !jumps.is_empty() {
             or_stop(stop, self.source.acknowledge()).await??;
-        }
-        if self.seen.is_due() {
-            or_stop(stop, self.seen.write(&self.store)).await?;
         }
         Ok(total)
     }
@@ -299,7 +306,7 @@ impl<C: Source, S: InboundStore + Clone> Receiver<C, S> {
             let report = [jump.envelope(self.source.name())];
             // If another instance has moved the positions, it has received what this one has missed.
             let mut unmoved = self.positions.clone();
-            let own = self.source.positions();
+            let own = self.as_stored(self.source.positions());
             unmoved.retain(|partition, _| own.contains_key(partition));
             self.store_at(stop, &report, unmoved, false).await?;
             let subscription = self.source.name();
@@ -314,11 +321,12 @@ impl<C: Source, S: InboundStore + Clone> Receiver<C, S> {
         Ok(())
     }
 
-    /// Parses and stores messages, retrying until that succeeds. Returns the number of new rows.
+    /// Parses messages, and stores them with the positions `next`, retrying until that succeeds. Returns the number of new rows.
     async fn store(
         &mut self,
         stop: &mut watch::Receiver<bool>,
         received: &[Received],
+        next: Positions,
     ) -> Result<u64, ReceiveEnd> {
         let started = Instant::now();
         let limit = self.max_row_bytes;
@@ -340,11 +348,15 @@ impl<C: Source, S: InboundStore + Clone> Receiver<C, S> {
                 ignored += 1;
                 continue;
             };
+            let lacks_order = event.ordering_key.is_some() && !self.source.keeps_order();
+            if let Some(risk) = self.order_warning.take_if(|_| lacks_order) {
+                log!(warn, subscription, "{risk}");
+            }
             events.push((if event.payload.len() > limit { unreadable() } else { event }, message));
         }
         let kept = events.iter().filter(|(event, _)| !event.is_unhandled()).count() as u64;
         let skipped = received.len() as u64 - kept - ignored;
-        let stored = self.store_events(stop, events).await?;
+        let stored = self.store_events(stop, events, next).await?;
         if stored > 0 {
             wake_relays_of(self.store.outbox_name().as_ref());
         }
@@ -366,16 +378,16 @@ impl<C: Source, S: InboundStore + Clone> Receiver<C, S> {
         Ok(handled_names(&control))
     }
 
-    /// Stores a batch of events with the source's positions, and returns the number of new rows. If the
+    /// Stores a batch of events with the positions `next`, and returns the number of new rows. If the
     /// database rejects the batch, the events are stored one by one, and a rejected event becomes a dead
     /// letter so that it blocks no others.
     async fn store_events(
         &mut self,
         stop: &mut watch::Receiver<bool>,
         events: Vec<(Envelope, &Received)>,
+        next: Positions,
     ) -> Result<u64, ReceiveEnd> {
         let (events, received): (Vec<_>, Vec<_>) = events.into_iter().unzip();
-        let next = self.source.positions();
         if events.is_empty()
             && next.iter().all(|(partition, next)| self.positions.get(partition) == Some(next))
         {
@@ -386,9 +398,8 @@ impl<C: Source, S: InboundStore + Clone> Receiver<C, S> {
         }
         let mut stored = 0;
         for (event, received) in events.iter().zip(received) {
-            let position = received.position.iter().filter(|position| next.contains_key(&position.partition));
-            let behind: Positions =
-                position.map(|position| (position.partition.clone(), position.offset + 1)).collect();
+            let mut behind = self.as_stored(offsets::after(std::slice::from_ref(received)));
+            behind.retain(|partition, _| next.contains_key(partition));
             let mut new = self.store_at(stop, std::slice::from_ref(event), behind.clone(), true).await?;
             if new.is_none() {
                 // Some temporary errors look like a rejection, so this message isn't given up.
@@ -423,8 +434,10 @@ impl<C: Source, S: InboundStore + Clone> Receiver<C, S> {
             }
         });
         let Some(stored) = storing.await? else { return Ok(None) };
-        // Another instance has moved a position, so the events belong to it.
-        let new = stored.ok_or(SourceError::Standby)?;
+        // Another instance has moved a position, or the database has gone back. Only one instance can receive, unless the broker
+        // assigns the partitions.
+        let is_shared = self.source.broker_keeps_offsets();
+        let new = stored.ok_or(if is_shared { SourceError::Moved } else { SourceError::Standby })?;
         self.positions.extend(change.to);
         Ok(Some(new))
     }
@@ -439,7 +452,7 @@ impl<C: Source, S: InboundStore + Clone> Receiver<C, S> {
     where
         F: Future<Output = Result<T, StoreError>> + Send,
     {
-        let mut backoff = Duration::from_millis(100);
+        let mut backoff = MIN_BACKOFF;
         loop {
             let result = or_stop(stop, with_time_limit(STORE_TIMEOUT, run())).await?;
             self.health.record(operation, &result);

@@ -249,7 +249,7 @@ impl<S: InboundStore + Clone + OutboxOperator, C: Clone> Startup<S, C> {
         let elsewhere = validated.events(Purpose::ReceivedElsewhere);
         let is_chosen = |(ids, _): &(Vec<IdPattern>, _)| runs_all || has_handler(&received, ids);
         let consumers = consumers.into_iter().filter(is_chosen);
-        let build = Build { subscriptions: self.subscriptions };
+        let build = Build { subscriptions: self.subscriptions, ..Build::default() };
         let consumers: Vec<_> = consumers
             .map(|(_, create)| {
                 create(relay_on(&stores.received, &received), elsewhere.clone(), build.clone())

@@ -251,6 +251,49 @@ async fn a_rejected_subscription_fails_the_start_and_stops_nothing_later() {
     database.drop().await;
 }
 
+/// A broker whose check of the subscription never ends, although it has messages.
+struct Checking(Arc<AtomicU32>);
+
+impl Source for Checking {
+    fn name(&self) -> &'static str {
+        "checking"
+    }
+
+    async fn connect(&mut self, _: &Positions) -> Result<(), SourceError> {
+        pending().await
+    }
+
+    async fn receive(&mut self, _: usize) -> Result<Vec<Received>, SourceError> {
+        self.0.fetch_add(1, SeqCst);
+        pending().await
+    }
+
+    async fn acknowledge(&mut self) -> Result<(), SourceError> {
+        Ok(())
+    }
+
+    async fn behind(&mut self) -> Result<u64, SourceError> {
+        Ok(1)
+    }
+}
+
+#[outbox_tests::test]
+async fn a_slow_check_of_a_broker_delays_only_its_own_consumer() {
+    let database = TestDatabase::empty(Backend::Sqlite, "relay::processes::checking").await;
+    create_calls(&database.db).await;
+    let (broker, receives) = (MemoryBroker::default(), Arc::new(AtomicU32::new(0)));
+    publish(&broker, "eu", [1]).await;
+    let options = with_handlers(["own.record", "received.record"])
+        .consume(Checking(receives.clone()), ["received.*"])
+        .consume(broker.subscribe("eu", "eu"), ["received.*"]);
+    let handle = options.start(&database.db).await.unwrap();
+    append(&database.db, &[placed(2)]).await;
+    until("the relay and the other consumer work", async || database.count("calls").await == 2).await;
+    handle.shutdown().await.unwrap();
+    assert_eq!(receives.load(SeqCst), 0);
+    database.drop().await;
+}
+
 #[outbox_tests::test]
 async fn the_tables_of_consumers_follow_those_of_the_outbox() {
     let db = connect("sqlite::memory:", 1).await;

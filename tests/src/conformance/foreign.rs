@@ -173,9 +173,9 @@ pub async fn ordinary_messages_of_other_programs_are_handled<B: Broker>(_: &B, d
     messages.extend([json!({ "body": r#"{"number":6}"#, "headers": latin }), event(7)]);
     send::<B>(destination, &messages).await;
 
-    let service = Service::default();
     // One message has no id.
-    let consumer = service.consumer(B::source(&B::url(), destination)).accept_repeats();
+    let service = Service::default().accepting("message-without-id:*");
+    let consumer = service.consumer(B::source(&B::url(), destination));
     consumer.relay(|relay| relay.with_config(fast())).run(service.until(7)).await.unwrap();
     let mut numbers = service.numbers();
     numbers.sort_unstable();
@@ -210,14 +210,13 @@ pub async fn any_bytes_end_as_an_event_or_a_dead_letter<B: Broker>(_: &B, destin
         json!({ "key": key, "headers": headers, "body": body })
     });
     send::<B>(destination, &[vec![event(8)], messages.collect(), vec![event(9)]].concat()).await;
-    let service = Service::default();
+    let service = Service::default().accepting("message-without-id:*");
     // A dead letter would hold up its key.
-    let consumer =
-        service.consumer(B::source(&B::url(), destination)).accept_repeats().read_with(|message| {
-            let mut event = message.event()?;
-            event.ordering_key = None;
-            Ok(Some(event))
-        });
+    let consumer = service.consumer(B::source(&B::url(), destination)).read_with(|message| {
+        let mut event = message.event()?;
+        event.ordering_key = None;
+        Ok(Some(event))
+    });
     // An unreadable message waits behind the dead letter of its key.
     let failed = || {
         let rows = service.store.rows();

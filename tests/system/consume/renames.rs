@@ -1,4 +1,4 @@
-//! Subscriptions that get another name.
+//! Subscriptions that get another name, or read what another one has read.
 
 use outbox_core::{
     HandlerError,
@@ -42,7 +42,16 @@ async fn a_start_is_refused_if_a_new_name_would_repeat_purged_events(database: &
     assert!(service.store.positions("new").await.unwrap().is_empty(), "the next start is refused too");
 
     start(StartOptions::new(), vec![broker.subscribe("other", "payments")]).await.unwrap();
-    start(StartOptions::new(), vec![orders("team/old"), orders("added")]).await.unwrap();
+    let refused = start(StartOptions::new(), vec![orders("team/old"), orders("added")]).await;
+    let Err(StartError::Risks(risks)) = refused else { panic!("{refused:?}") };
+    assert!(risks.to_string().contains("second-subscription:added"), "{risks}");
+    let accepting = StartOptions::new().accept_risk("second-subscription:added");
+    start(accepting, vec![orders("team/old"), orders("added")]).await.unwrap();
+    let continuing = orders("continuing").formerly("team/old");
+    start(StartOptions::new(), vec![orders("team/old"), orders("added"), continuing]).await.unwrap();
+    // Neither has received anything.
+    let together = ["a", "b", "c"].map(|name| broker.subscribe(name, "invoices"));
+    start(StartOptions::new(), together.into()).await.unwrap();
     start(StartOptions::new().accept_risk("renamed-subscription:new"), vec![orders("new")]).await.unwrap();
     start(StartOptions::new(), vec![orders("team/old")]).await.unwrap();
 }
@@ -65,4 +74,16 @@ async fn a_former_name_gives_its_positions_once() {
         service.purge().await;
     }
     assert_eq!(service.numbers(), [1, 2, 3, 4]);
+}
+
+#[outbox_tests::test]
+async fn a_subscription_is_refused_if_it_turns_to_the_purged_events_of_another() {
+    let (broker, service) = (MemoryBroker::default(), Service::default());
+    for (name, destination, number) in [("mail", "orders", 1), ("billing", "payments", 2)] {
+        send(&broker, destination, number).await;
+        service.run_until(broker.subscribe(name, destination), number).await;
+    }
+    service.purge().await;
+    let refusal = service.refusal(broker.subscribe("billing", "orders")).await;
+    assert!(refusal.contains("second-subscription:billing") && refusal.contains(r#""mail""#), "{refusal}");
 }

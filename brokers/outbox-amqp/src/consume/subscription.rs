@@ -13,15 +13,13 @@ pub struct Subscription {
     broker: Broker,
     node: Node,
     settings: Settings,
-    /// Whether the warning that a queue without sessions doesn't preserve order has been logged.
-    has_warned: bool,
     open: Option<Open>,
 }
 
 impl Subscription {
     pub(crate) fn new(broker: Broker, node: Node) -> Self {
         let settings = Settings { max_sessions: 16, release_after: Duration::from_secs(20) };
-        Self { broker, node, settings, has_warned: false, open: None }
+        Self { broker, node, settings, open: None }
     }
 
     /// Sets how many Service Bus sessions this instance receives concurrently; 1 to 128, default 16. Each session needs
@@ -68,13 +66,6 @@ impl Source for Subscription {
         self.broker.check_name(&self.node.name).map_err(|fault| self.error(fault))?;
         let open = Box::pin(Open::connect(&self.broker, &self.node, self.settings)).await;
         let open = open.map_err(|fault| self.error(fault))?;
-        if self.broker.product == Product::ServiceBus && !open.has_sessions() && !self.has_warned {
-            self.has_warned = true;
-            tracing::warn!(
-                subscription = self.node.name,
-                "it has no sessions, so the events of a key can arrive out of order; create it with sessions if order matters"
-            );
-        }
         self.open = Some(open);
         Ok(())
     }
@@ -93,6 +84,10 @@ impl Source for Subscription {
         if let Some(open) = self.open.take() {
             Box::pin(open.close()).await;
         }
+    }
+
+    fn keeps_order(&self) -> bool {
+        self.broker.product != Product::ServiceBus || self.open.as_ref().is_none_or(Open::has_sessions)
     }
 
     fn knows_backlog(&self) -> bool {

@@ -6,7 +6,7 @@
 
 use super::{Sqs, received};
 use crate::{
-    batches::MAX_ENTRIES,
+    batches::{MAX_ENTRIES, is_fifo},
     fault::{Fault, Kind},
 };
 use aws_sdk_sqs::{
@@ -165,6 +165,10 @@ impl Source for Subscription {
             self.to_delete.push(handle);
         }
         Ok(batch)
+    }
+
+    fn keeps_order(&self) -> bool {
+        is_fifo(&self.queue)
     }
 
     fn retention(&self) -> Option<Duration> {

@@ -2,13 +2,16 @@
 
 use super::{ReceiveEnd, Receiver, or_stop};
 use crate::{
-    consume::{InboundStore, PositionChange, Positions, Source, SourceError},
+    consume::{InboundStore, PositionChange, Positions, Source, SourceError, offsets},
     event::MessageId,
     origin::log,
     risk::SetupRisk,
     store::StoreError,
 };
-use std::collections::BTreeSet;
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, OnceLock},
+};
 use tokio::sync::watch;
 
 /// The subscription and the partition under which the id of the tables is stored like a position.
@@ -19,6 +22,9 @@ const DATABASE_ID: (&str, &str) = ("outbox.database", "id");
 pub(crate) struct Build {
     /// The names of all subscriptions, also of those that other processes run.
     pub(crate) subscriptions: Vec<String>,
+    /// The names of the stored positions before the first of these consumers has connected. Subscriptions that are added together
+    /// don't count as older than each other.
+    pub(crate) earlier_positions: Arc<OnceLock<Vec<String>>>,
 }
 
 impl<C: Source, S: InboundStore + Clone> Receiver<C, S> {
@@ -27,24 +33,27 @@ impl<C: Source, S: InboundStore + Clone> Receiver<C, S> {
         // redelivered too often.
         self.wait_for_capacity(stop).await?;
         let store = self.store.clone();
-        let name = self.source.name().to_owned();
         if self.source.broker_keeps_offsets() {
             let id = self.retry_store(stop, "read the database's id", || database_id(&store)).await?;
             self.source.set_database(id);
         }
-        self.positions = self.retry_store(stop, "read positions", || store.positions(&name)).await?;
+        self.positions = self.read_positions(stop).await?;
         if self.positions.is_empty() {
             self.continue_former(stop).await?;
         }
-        if self.positions.is_empty() {
-            self.refuse_rename(stop).await?;
+        if !self.is_checked {
+            self.refuse_repeats(stop).await?;
+            self.is_checked = true;
         }
         let accepted = self.retry_store(stop, "read limits", || store.max_payload_bytes()).await?;
         self.max_row_bytes = accepted.min(self.max_message_bytes);
-        if self.source.broker_keeps_offsets() {
-            self.seen.load(self.positions.clone());
-        }
-        or_stop(stop, self.source.connect(&self.positions)).await??;
+        let positions = if self.source.broker_keeps_offsets() {
+            self.seen = offsets::by_key(&self.positions);
+            &self.seen
+        } else {
+            &self.positions
+        };
+        or_stop(stop, self.source.connect(positions)).await??;
         // A new subscription stores its starting positions, to detect messages that are deleted while it is
         // disconnected.
         self.store_and_acknowledge(stop, &[]).await.map(drop)
@@ -57,7 +66,7 @@ impl<C: Source, S: InboundStore + Clone> Receiver<C, S> {
         let positions = self.retry_store(stop, "read positions", || store.positions(&former)).await?;
         if !positions.is_empty() {
             // The broker is first, because this step isn't repeated once the database has positions.
-            or_stop(stop, self.source.copy_offsets(&positions)).await??;
+            or_stop(stop, self.source.copy_offsets(&offsets::by_key(&positions))).await??;
             self.store_at(stop, &[], positions, false).await?;
             log!(
                 info,
@@ -69,37 +78,53 @@ impl<C: Source, S: InboundStore + Clone> Receiver<C, S> {
         Ok(())
     }
 
-    /// Fails if this new subscription would read again what one that the build lacks has received, and no rows would show that.
-    async fn refuse_rename(&mut self, stop: &mut watch::Receiver<bool>) -> Result<(), ReceiveEnd> {
-        let store = self.store.clone();
-        if !self.retry_store(stop, "read purges", || store.has_purged()).await? {
+    /// Fails if this subscription would read again what another one has received, and no rows would show that.
+    async fn refuse_repeats(&mut self, stop: &mut watch::Receiver<bool>) -> Result<(), ReceiveEnd> {
+        let (store, name) = (self.store.clone(), self.source.name().to_owned());
+        let stored = self.retry_store(stop, "read positions", || store.position_names()).await?;
+        let mut stored = self.build.earlier_positions.get_or_init(|| stored).clone();
+        stored
+            .retain(|entry| [&*name, DATABASE_ID.0].iter().all(|own| !entry.starts_with(&format!("{own}/"))));
+        if stored.is_empty() || !self.retry_store(stop, "read purges", || store.has_purged()).await? {
             return Ok(());
         }
-        let stored = self.retry_store(stop, "read positions", || store.position_names()).await?;
         // Both parts can contain slashes. Only the source can tell which split gives one of its partitions.
-        let splits = stored
-            .iter()
-            .flat_map(|name| name.match_indices('/').map(|(at, _)| (&name[..at], &name[at + 1..])));
-        let others: Vec<_> =
-            splits.filter(|(other, _)| self.build.subscriptions.iter().all(|known| known != other)).collect();
-        let partitions = others.iter().map(|(_, partition)| (*partition).to_owned()).collect();
-        let repeated = or_stop(stop, self.source.starting_over(partitions)).await??;
-        let former =
-            others.iter().filter(|(_, partition)| repeated.contains(*partition)).map(|(other, _)| *other);
-        let risk = renamed(self.source.name(), &former.collect());
-        let judged = self.accepted.judge(risk.iter());
-        Ok(judged.map_err(SourceError::rejected)?)
+        let entries = stored.iter().map(|entry| entry.trim_end_matches(offsets::EXACT));
+        let splits = entries
+            .flat_map(|entry| entry.match_indices('/').map(|(at, _)| (&entry[..at], &entry[at + 1..])));
+        let others: Vec<_> = splits.collect();
+        let own = offsets::by_key(&self.positions);
+        let partitions =
+            others.iter().map(|(_, partition)| (*partition).to_owned()).chain(own.keys().cloned());
+        let repeated = or_stop(stop, self.source.starting_over(partitions.collect())).await??;
+        let earlier = others.iter().filter(|(_, partition)| repeated.contains(*partition));
+        let earlier: BTreeSet<_> = earlier.map(|(other, _)| *other).collect();
+        // With a position of its own, the subscription isn't new to these messages.
+        if earlier.is_empty() || own.keys().any(|partition| repeated.contains(partition)) {
+            return Ok(());
+        }
+        let is_gone = |other: &&str| self.build.subscriptions.iter().all(|known| known != other);
+        let risk = repeats(&name, &earlier, own.is_empty() && earlier.iter().any(is_gone));
+        Ok(self.accepted.judge([risk].iter()).map_err(SourceError::rejected)?)
     }
 }
 
-fn renamed(name: &str, former: &BTreeSet<&str>) -> Option<SetupRisk> {
-    let calls: Vec<_> = former.iter().map(|former| format!("`.formerly({former:?})`")).collect();
-    let text = format!(
-        "the subscription {name:?} is new, and would begin with the oldest message. These tables have received such messages under \
-         another name, and rows were purged since, so handlers would run again, also with `Tx`"
+fn repeats(name: &str, earlier: &BTreeSet<&str>, is_renamed: bool) -> SetupRisk {
+    let calls: Vec<_> = earlier.iter().map(|earlier| format!("`.formerly({earlier:?})`")).collect();
+    let calls = calls.join(" or ");
+    let problem = format!(
+        "the subscription {name:?} would begin with the oldest message. These tables have received such messages under another \
+         name, and rows were purged since, so handlers would run again, also with `Tx`"
     );
-    let fix = format!("if you have renamed it, add {} to the subscription", calls.join(" or "));
-    (!calls.is_empty()).then(|| SetupRisk::new("renamed-subscription", name, text, fix))
+    if is_renamed {
+        let fix = format!("if you have renamed it, add {calls} to the subscription");
+        return SetupRisk::new("renamed-subscription", name, problem, fix);
+    }
+    let fix = format!(
+        "each handler gets the events of all subscriptions, so add new handlers to the existing one. Or begin where that one is: \
+         add {calls} to a subscription that has never run, or set the offsets of a Kafka group"
+    );
+    SetupRisk::new("second-subscription", name, problem, fix)
 }
 
 /// Returns the id of the tables. The first consumer that needs one stores it.

@@ -5,7 +5,7 @@
 
 use super::{ReceiveEnd, Receiver};
 use crate::{
-    consume::{InboundStore, Positions, Source, jump::Expiry},
+    consume::{InboundStore, Positions, Source, SourceError, jump::Expiry},
     origin::log,
     wake::wake_relays_of,
 };
@@ -26,10 +26,8 @@ impl<C: Source, S: InboundStore + Clone> Receiver<C, S> {
     ) -> Result<(), ReceiveEnd> {
         let Some(retention) = self.source.retention().map(|time| time.as_secs()) else { return Ok(()) };
         let now = seconds(Utc::now());
-        let Some(until) = self.seen.get(RECEIVED_UNTIL).max(self.positions.get(RECEIVED_UNTIL).copied())
-        else {
-            self.seen.set(RECEIVED_UNTIL, now);
-            return Ok(());
+        let Some(&until) = self.positions.get(RECEIVED_UNTIL) else {
+            return self.store_received_until(stop, now).await;
         };
         let oldest_kept = now.saturating_sub(retention);
         if until < oldest_kept {
@@ -38,11 +36,26 @@ impl<C: Source, S: InboundStore + Clone> Receiver<C, S> {
             log!(error, subscription = self.source.name(), "{expiry}");
             wake_relays_of(self.store.outbox_name().as_ref());
             // A consumer that stays this far behind would otherwise report each batch.
-            self.seen.set(RECEIVED_UNTIL, now);
+            self.store_received_until(stop, now).await?;
         } else if let Some(reached) = reached.map(|reached| seconds(reached).min(now))
             && reached > until + retention / WRITES_PER_RETENTION
         {
-            self.seen.set(RECEIVED_UNTIL, reached);
+            self.store_received_until(stop, reached).await?;
+        }
+        Ok(())
+    }
+
+    /// Stores the time, or takes that of another instance if it has stored one meanwhile.
+    async fn store_received_until(
+        &mut self,
+        stop: &mut watch::Receiver<bool>,
+        time: u64,
+    ) -> Result<(), ReceiveEnd> {
+        match self.store_at(stop, &[], [(RECEIVED_UNTIL.to_owned(), time)].into(), false).await {
+            Err(ReceiveEnd::Failed(SourceError::Standby)) => {
+                self.positions = self.read_positions(stop).await?
+            }
+            stored => return stored.map(drop),
         }
         Ok(())
     }
