@@ -29,6 +29,8 @@ for_each_database! {
     a_backfill_without_a_run_sends_no_statement on [sqlite],
     a_run_needs_only_the_relays_role_and_two_privileges on [postgres, mysql],
     a_run_waits_while_row_level_security_hides_rows on [postgres],
+    a_run_waits_while_a_policy_behind_a_view_hides_rows on [postgres],
+    a_policy_of_a_partition_hides_no_rows_from_a_run on [postgres],
     a_run_works_behind_a_pooler on [postgres],
 }
 
@@ -283,6 +285,51 @@ async fn a_run_waits_while_row_level_security_hides_rows(database: &TestDatabase
     db.execute_unprepared(&format!("CREATE POLICY relay ON bank_accounts TO {login} USING (true)"))
         .await
         .unwrap();
+    assert_eq!(bank::finished(db).await.events, 4);
+    relay.shutdown().await.unwrap();
+    logins.drop().await;
+}
+
+/// The login may see all rows, but the view reads them as its owner.
+async fn a_run_waits_while_a_policy_behind_a_view_hides_rows(database: &TestDatabase) {
+    let db = &database.db;
+    bank::create(db, 4).await;
+    let logins = Logins::create(database).await;
+    let owner = logins.login("viewer");
+    let secure = format!(
+        "ALTER TABLE bank_accounts RENAME TO all_accounts; GRANT SELECT, UPDATE ON all_accounts TO {owner};
+         ALTER TABLE all_accounts ENABLE ROW LEVEL SECURITY; CREATE POLICY tenant ON all_accounts USING (id < 3);
+         CREATE VIEW some_accounts AS SELECT * FROM all_accounts; ALTER VIEW some_accounts OWNER TO {owner};
+         CREATE VIEW bank_accounts AS SELECT * FROM some_accounts"
+    );
+    db.execute_unprepared(&secure).await.unwrap();
+    let relay =
+        options().router(RouterBuilder::ignore::<Found>).backfill(backfill()).start(db).await.unwrap();
+    backfill().start(db).await.unwrap();
+    let run = bank::waiting_for(db, "row-level security can hide rows of bank_accounts").await;
+    assert_eq!(run.rows, 0);
+
+    db.execute_unprepared(run.wait.unwrap().reason.split('`').nth(1).unwrap()).await.unwrap();
+    assert_eq!(bank::finished(db).await.events, 4);
+    relay.shutdown().await.unwrap();
+    db.execute_unprepared("DROP VIEW some_accounts CASCADE").await.unwrap();
+    logins.drop().await;
+}
+
+async fn a_policy_of_a_partition_hides_no_rows_from_a_run(database: &TestDatabase) {
+    let db = &database.db;
+    let logins = Logins::create(database).await;
+    let tables = format!(
+        "CREATE TABLE bank_accounts (id integer PRIMARY KEY, balance integer, version integer NOT NULL) PARTITION BY RANGE (id);
+         CREATE TABLE all_accounts PARTITION OF bank_accounts DEFAULT; ALTER TABLE all_accounts ENABLE ROW LEVEL SECURITY;
+         GRANT SELECT, UPDATE ON bank_accounts TO {}",
+        logins.login("relay")
+    );
+    db.execute_unprepared(&tables).await.unwrap();
+    bank::fill(db, 1..=4).await;
+    let options = options().router(RouterBuilder::ignore::<Found>).backfill(backfill());
+    let relay = options.start(&logins.connect("relay").await).await.unwrap();
+    backfill().start(db).await.unwrap();
     assert_eq!(bank::finished(db).await.events, 4);
     relay.shutdown().await.unwrap();
     logins.drop().await;

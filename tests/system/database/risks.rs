@@ -1,4 +1,4 @@
-use super::{execute, keyed, texts};
+use super::{execute, findings, keyed, texts};
 use outbox_core::{HandlerError, testing::MemoryBroker};
 use outbox_seaorm::{Relay, Router, SeaOrmStore, StartError, StartOptions, TableNames};
 use outbox_tests::{
@@ -7,6 +7,7 @@ use outbox_tests::{
     for_each_database,
     log::Log,
     logins::Logins,
+    own_server::OwnServer,
     subject::append,
 };
 use sea_orm::{ConnectOptions, Database, DatabaseConnection, TransactionTrait};
@@ -21,9 +22,13 @@ for_each_database! {
     the_tables_of_a_consumer_are_checked on [postgres],
     a_cached_sequence_is_repaired_for_open_sessions_too on [postgres],
     an_outbox_is_shared_only_if_there_can_be_tenants on [postgres],
+    an_outbox_that_a_longer_search_path_hides_is_a_risk on [postgres],
+    row_security_on_any_table_is_a_risk_until_the_printed_policies_exist on [postgres],
+    a_policy_is_needed_for_each_command_that_the_login_may_run on [postgres],
+    the_table_behind_a_view_of_the_outbox_is_checked on [postgres],
 }
 
-fn worker() -> StartOptions {
+pub(super) fn worker() -> StartOptions {
     let accept = |_: OrderPlaced| async { Ok::<(), HandlerError>(()) };
     StartOptions::new().router(|router| router.discover_only([]).on("tests.accept", accept))
 }
@@ -169,4 +174,88 @@ async fn an_outbox_is_shared_only_if_there_can_be_tenants(database: &TestDatabas
     assert_eq!(risks(producer(), db).await, ["outbox-shared:public"]);
     tenant.close().await.unwrap();
     logins.drop().await;
+}
+
+async fn an_outbox_that_a_longer_search_path_hides_is_a_risk(database: &TestDatabase) {
+    let db = &database.db;
+    execute(db, "CREATE SCHEMA app").await;
+    append(db, &[keyed(1, "a")]).await;
+    let mut options = ConnectOptions::new(&database.url);
+    options.set_schema_search_path("app,public").sqlx_logging(false);
+    let longer = Database::connect(options).await.unwrap();
+    outbox_seaorm::migrate(&longer).await.unwrap();
+    assert_eq!(risks(worker(), &longer).await, ["outbox-hidden:public"]);
+    assert_eq!(risks(worker().accept_risk("outbox-hidden:public"), &longer).await, [""; 0]);
+    assert_eq!(risks(worker(), &longer).await, [""; 0], "the relays of both schemas may be restarting");
+    execute(db, "UPDATE outbox SET available_at = now() - interval '1 hour'").await;
+    assert_eq!(risks(worker(), &longer).await, ["outbox-hidden:public"]);
+    worker().test_relay(db).await.unwrap().drain().await;
+    assert_eq!(risks(worker(), &longer).await, [""; 0]);
+    longer.close().await.unwrap();
+}
+
+async fn row_security_on_any_table_is_a_risk_until_the_printed_policies_exist(database: &TestDatabase) {
+    let (owner, logins) = (&database.db, Logins::create(database).await);
+    let tables =
+        texts(owner, "tablename", "FROM pg_tables WHERE tablename LIKE 'outbox%' ORDER BY tablename").await;
+    assert_eq!(tables.len(), 11);
+    for table in &tables {
+        execute(owner, &format!("ALTER TABLE {table} ENABLE ROW LEVEL SECURITY")).await;
+    }
+    let (db, worker) = (logins.connect("relay").await, || worker().without_migration());
+    let expected: Vec<_> = tables.iter().map(|table| format!("row-security:{table}")).collect();
+    assert_eq!(risks(worker(), &db).await, expected);
+    assert_eq!(
+        risks(worker().accept_risk("row-security:*"), &db).await.len(),
+        4,
+        "no relay works without these"
+    );
+    assert_eq!(risks(worker(), owner).await, [""; 0]);
+    // The owner's doctor prints the policies of all logins that may write, and the relay's doctor the remaining one.
+    for doctor in [owner, &db] {
+        for finding in findings(doctor, "row-security").await {
+            execute(owner, finding.fix.split('`').nth(1).unwrap()).await;
+        }
+    }
+    assert_eq!(risks(worker(), &db).await, [""; 0]);
+    db.close().await.unwrap();
+    logins.drop().await;
+}
+
+async fn a_policy_is_needed_for_each_command_that_the_login_may_run(database: &TestDatabase) {
+    let (owner, logins) = (&database.db, Logins::create(database).await);
+    let sql = "ALTER TABLE outbox_migrations ENABLE ROW LEVEL SECURITY; CREATE POLICY r ON outbox_migrations FOR SELECT USING (true);
+        ALTER TABLE outbox ENABLE ROW LEVEL SECURITY;
+        CREATE POLICY r ON outbox FOR SELECT USING (true); CREATE POLICY w ON outbox FOR UPDATE USING (true)";
+    execute(owner, sql).await;
+    let db = logins.connect("relay").await;
+    assert_eq!(risks(worker(), &db).await, ["row-security:outbox"], "a purge would delete nothing");
+    execute(owner, "CREATE POLICY d ON outbox FOR DELETE USING (true)").await;
+    assert_eq!(risks(worker(), &db).await, [""; 0]);
+    db.close().await.unwrap();
+    logins.drop().await;
+}
+
+async fn the_table_behind_a_view_of_the_outbox_is_checked(database: &TestDatabase) {
+    let db = &database.db;
+    let sql = "ALTER TABLE outbox_inbox RENAME TO moved; ALTER TABLE moved SET UNLOGGED;
+        CREATE VIEW outbox_inbox AS SELECT * FROM moved";
+    execute(db, sql).await;
+    assert_eq!(risks(producer(), db).await, ["table-unsafe:outbox_inbox"]);
+    execute(db, findings(db, "table-unsafe").await[0].fix.split('`').nth(1).unwrap()).await;
+    assert_eq!(risks(producer(), db).await, [""; 0]);
+}
+
+#[outbox_tests::test]
+#[ignore = "needs MariaDB or MySQL"]
+async fn safe_updates_are_a_risk_for_a_relay() {
+    let server = OwnServer::start("mysql");
+    let setup = connect(&server.url, 1).await;
+    execute(&setup, "CREATE DATABASE shop; SET GLOBAL sql_safe_updates = 1").await;
+    let url = format!("{}/shop", server.url.rsplit_once('/').unwrap().0);
+    let db = connect(&url, 3).await;
+    assert_eq!(risks(worker(), &db).await, ["safe-updates:database"]);
+    assert_eq!(risks(producer(), &db).await, [""; 0]);
+    execute(&setup, findings(&db, "safe-updates").await[0].fix.split('`').nth(1).unwrap()).await;
+    assert_eq!(risks(worker(), &connect(&url, 3).await).await, [""; 0]);
 }

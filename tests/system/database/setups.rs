@@ -1,6 +1,6 @@
 use super::{
     accepting, booked, booking, claim_ordered, execute, findings, keyed, mixed, refusal,
-    risks::{producer, risks},
+    risks::{producer, risks, worker},
     texts, until_unfinished,
 };
 use outbox_core::{
@@ -15,7 +15,6 @@ use outbox_tests::{
     database::{Backend, TestDatabase, connect, count},
     events::{OrderPlaced, placed},
     for_each_database, for_each_server,
-    log::Log,
     logins::Logins,
     own_server::{OwnServer, free_port},
     running::Running,
@@ -126,30 +125,10 @@ async fn tables_without_transactions_or_a_log_are_reported(database: &TestDataba
     let db = &database.db;
     let change = if database.backend == Backend::MySql { "ENGINE = MyISAM" } else { "SET UNLOGGED" };
     execute(db, &format!("ALTER TABLE outbox_lanes {change}")).await;
-    assert_eq!(accepting(db).pass().await.is_err(), database.backend == Backend::MySql);
+    assert_eq!(risks(worker(), db).await, ["table-unsafe:outbox_lanes"]);
     let fix = findings(db, "table-unsafe").await.remove(0).fix;
     execute(db, outbox_core::spi::code_parts(&fix)[1].0).await;
     assert_eq!(findings(db, "table-unsafe").await, []);
-}
-
-#[outbox_tests::test]
-#[ignore = "needs PostgreSQL"]
-async fn a_risk_is_logged_once_after_a_pass_or_the_first_claim() {
-    let database = TestDatabase::ready(Backend::Postgres, "risk_logged").await;
-    execute(&database.db, "ALTER TABLE outbox_lanes SET UNLOGGED").await;
-    let (log, _guard) = Log::start(tracing::Level::WARN);
-    let warnings = || log.text().matches("table-unsafe").count();
-    let relay = accepting(&database.db);
-    relay.run(async {}).await.unwrap();
-    assert_eq!(warnings(), 0, "a start doesn't wait for this check");
-    for _ in 0..2 {
-        relay.pass().await.unwrap();
-        assert_eq!(warnings(), 1);
-    }
-    let running = Running::start(accepting(&database.db));
-    until("the other relay warns too", async || warnings() == 2).await;
-    running.stop().await;
-    database.drop().await;
 }
 
 #[outbox_tests::test]
@@ -313,7 +292,7 @@ async fn servers_that_lock_differently_are_a_risk() {
         let found = findings(&db, "server-untested").await;
         assert!(found[0].what.ends_with(name) && found[0].why.contains("order of a key"), "{found:?}");
         assert_eq!(risks(producer(), &db).await, [format!("server-untested:{}", name.to_lowercase())]);
-        accepting(&db).pass().await.unwrap();
+        assert_eq!(risks(worker().accept_risk("server-untested:*"), &db).await, [""; 0]);
         db.close().await.unwrap();
     }
     database.drop().await;
@@ -331,28 +310,26 @@ async fn a_cluster_with_several_writers_is_a_risk() {
     assert!(found[0].why.contains("one node takes all writes"), "{found:?}");
     let found = risks(producer(), &db).await.concat();
     assert!(["server-untested:galera", "server-untested:group-replication"].contains(&&*found), "{found}");
-    assert_eq!(risks(producer().accept_risk(found), &db).await, [""; 0]);
+    assert_eq!(risks(producer().accept_risk(&found), &db).await, [""; 0]);
     append(&db, &mixed(0..4)).await;
-    assert_eq!(accepting(&db).pass().await.unwrap().dispatched, 4);
+    worker().accept_risk(found).test_relay(&db).await.unwrap().drain().await;
+    until_unfinished(&db, 0).await;
 }
 
 /// The tests have no Citus, so a table imitates its catalogue.
 #[outbox_tests::test]
 #[ignore = "needs PostgreSQL"]
 async fn distributed_tables_are_a_risk_and_a_distributed_outbox_is_refused() {
-    let (database, log) = (TestDatabase::ready(Backend::Postgres, "citus").await, Log::of_all_threads());
+    let database = TestDatabase::ready(Backend::Postgres, "citus").await;
     let db = &database.db;
     execute(db, r#"CREATE TABLE pg_dist_partition (logicalrelid regclass, partmethod "char")"#).await;
     assert_eq!(findings(db, "citus").await, []);
     execute(db, "INSERT INTO pg_dist_partition VALUES ('orders', 'h')").await;
     assert_eq!(risks(producer(), db).await, ["citus:database"]);
-    accepting(db).pass().await.unwrap();
-    assert!(log.text().contains(findings(db, "citus").await[0].why), "{}", log.text());
+    let accepted = || worker().accept_risk("citus:*").accept_risk("citus-table:*");
+    assert_eq!(risks(accepted(), db).await, [""; 0]);
     execute(db, "INSERT INTO pg_dist_partition VALUES ('outbox_keys', 'n')").await;
-    let error = accepting(db).pass().await.unwrap_err().to_string();
-    assert!(
-        error.contains("outbox_keys") && error.contains(&findings(db, "citus-table").await[0].what),
-        "{error}"
-    );
+    assert_eq!(risks(accepted(), db).await, ["citus-table:outbox_keys"]);
+    assert!(findings(db, "citus-table").await[0].what.contains("outbox_keys"));
     database.drop().await;
 }

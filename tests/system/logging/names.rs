@@ -23,8 +23,7 @@ macro_rules! entities {
             #[derive(Copy, Clone, Debug, EnumIter, DeriveRelation)]
             pub(super) enum Relation {}
 
-            // Another test counts the schemas in which a start looks for cascades.
-            #[on_save(entity = Entity, name = $name, tables = $tables, accept_cascades)]
+            #[on_save(entity = Entity, name = $name, tables = $tables)]
             fn events(_: Change<'_, Model>, _: &mut EventBuffer<Model>) {}
         }
     )+ };

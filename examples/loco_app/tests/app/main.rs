@@ -80,7 +80,7 @@ async fn a_risk_fails_the_boot_and_the_doctor_until_it_is_accepted() {
     let cascade = "ALTER TABLE users ADD COLUMN inviter INT REFERENCES users ON DELETE CASCADE";
     ctx.db.execute_unprepared(cascade).await.unwrap();
     let error = OutboxInitializer::new().before_run(&ctx).await.unwrap_err().to_string();
-    assert!(error.ends_with("OUTBOX_ACCEPT_RISKS=cascades:users"), "{error}");
+    assert!(error.ends_with("OUTBOX_ACCEPT_RISKS=cascades:users/inviter"), "{error}");
     assert!(!OutboxInitializer::new().check(&ctx).await.unwrap().unwrap().valid());
     let accepting = OutboxInitializer::new().options(|options, _| options.accept_risk("cascades:users"));
     accepting.before_run(&ctx).await.unwrap();
