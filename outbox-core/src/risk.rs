@@ -179,8 +179,11 @@ impl AcceptedRisks {
 
     pub(crate) fn contains(&self, risk: &SetupRisk) -> bool {
         let id = risk.id();
-        risk.severity != RiskSeverity::Fatal
-            && self.in_code.iter().chain(&self.in_environment).any(|entry| matches(entry, &id))
+        // An entry for a table accepts each of its cascades, whose subjects end in their columns.
+        let of_table =
+            id.rsplit_once('/').filter(|_| risk.code == "cascades").map_or(&*id, |(table, _)| table);
+        let accepts = |entry: &String| matches(entry, &id) || matches(entry, of_table);
+        risk.severity != RiskSeverity::Fatal && self.in_code.iter().chain(&self.in_environment).any(accepts)
     }
 
     /// Fails if any of the risks is neither accepted nor a warning.

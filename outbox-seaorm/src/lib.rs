@@ -385,7 +385,6 @@ pub use outbox_derive::SeaOrmEventSet as EventSet;
 /// | `tables = TABLES` | [`OutboxEntity::TABLES`] |
 /// | `numbered` | [`OutboxEntity::NUMBERED`] |
 /// | `headers(tenant = tenant_id, "customer-id" = customer_id)` | [`OutboxEntity::HEADERS`] |
-/// | `accept_cascades` | [`start()`] accepts foreign keys that change this entity's rows without an event |
 /// | `unique_id` | the column `id` has `#[sea_orm(unique)]`, so SeaORM defines `delete_by_id` itself |
 /// | `crate = ::path` | the path of `outbox_seaorm`, if you renamed or re-export it |
 ///

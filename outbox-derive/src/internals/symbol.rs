@@ -19,7 +19,6 @@ pub(crate) const SCHEMARS: Symbol = Symbol("schemars");
 pub(crate) const SERDE: Symbol = Symbol("serde");
 
 // Settings and their values.
-pub(crate) const ACCEPT_CASCADES: Symbol = Symbol("accept_cascades");
 pub(crate) const ACCEPT_LOST_FIELDS: Symbol = Symbol("accept_lost_fields");
 pub(crate) const ALIAS: Symbol = Symbol("alias");
 pub(crate) const BATCH: Symbol = Symbol("batch");

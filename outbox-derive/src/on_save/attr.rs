@@ -9,13 +9,11 @@ use crate::internals::ctxt::Ctxt;
 use crate::internals::headers::ColumnHeaders;
 use crate::internals::names::AGGREGATE_NAME;
 use crate::internals::setting::Single;
-use crate::internals::symbol::{
-    ACCEPT_CASCADES, CRATE, ENTITY, HEADERS, NAME, NUMBERED, ON_SAVE, TABLES, UNIQUE_ID, VERSION,
-};
+use crate::internals::symbol::{CRATE, ENTITY, HEADERS, NAME, NUMBERED, ON_SAVE, TABLES, UNIQUE_ID, VERSION};
 
 const ATTRIBUTE: AttributeSpec = AttributeSpec {
     name: ON_SAVE,
-    keys: &[NAME, ENTITY, VERSION, TABLES, NUMBERED, HEADERS, UNIQUE_ID, ACCEPT_CASCADES, CRATE],
+    keys: &[NAME, ENTITY, VERSION, TABLES, NUMBERED, HEADERS, UNIQUE_ID, CRATE],
 };
 
 /// The parsed settings of an `#[on_save(…)]` attribute. An invalid or missing setting has no value.
@@ -29,16 +27,13 @@ pub(super) struct Attrs {
     pub(super) numbered: Single<()>,
     pub(super) headers: Single<ColumnHeaders>,
     pub(super) unique_id: Single<()>,
-    pub(super) accept_cascades: Single<()>,
     krate: Single<Path>,
 }
 
 impl Attrs {
     pub(super) fn parse(cx: &Ctxt, arguments: TokenStream, is_on_function: bool) -> Self {
         // On a block, the first argument names a function, which may have the name of a flag.
-        let is_flag = |path: &Path| {
-            *path == ACCEPT_CASCADES || (is_on_function && (*path == NUMBERED || *path == UNIQUE_ID))
-        };
+        let is_flag = |path: &Path| is_on_function && (*path == NUMBERED || *path == UNIQUE_ID);
         let (function, settings) = match split_function.parse2(arguments.clone()) {
             Ok((function, settings)) if !is_flag(&function.path) => (Some(function), settings),
             _ => (None, arguments),
@@ -52,7 +47,6 @@ impl Attrs {
             numbered: Single::new(),
             headers: Single::new(),
             unique_id: Single::new(),
-            accept_cascades: Single::new(),
             krate: Single::new(),
         };
         ATTRIBUTE.read_list(cx, settings, |setting| match setting.key {
@@ -62,7 +56,6 @@ impl Attrs {
             HEADERS => attrs.headers.set(cx, setting, ColumnHeaders::parse(setting)),
             VERSION => attrs.version.set(cx, setting, setting.value(&["column"])),
             UNIQUE_ID => attrs.unique_id.set(cx, setting, setting.flag()),
-            ACCEPT_CASCADES => attrs.accept_cascades.set(cx, setting, setting.flag()),
             CRATE => attrs.krate.set(cx, setting, setting.krate()),
             _ => attrs.numbered.set(cx, setting, setting.flag()),
         });

@@ -26,8 +26,6 @@ pub(super) struct OnSave {
     pub(super) alias: Option<Path>,
     /// The settings for the generated `OutboxEntity` impl. `None` if the application implements that trait itself.
     pub(super) settings: Option<Settings>,
-    /// Whether foreign keys may change the entity's rows without a warning.
-    pub(super) accepts_cascades: bool,
     /// Whether SeaORM generates an inherent `delete_by_id` for the entity, as it does if the column `id` is marked
     /// `unique`.
     pub(super) has_unique_id: bool,
@@ -124,7 +122,6 @@ fn on_function(cx: &Ctxt, mut attrs: Attrs, signature: &Signature, item: &TokenS
         function: parse_quote!(#name),
         block: parse_quote!(impl __o::ActiveModelBehavior for #active {}),
         active,
-        accepts_cascades: attrs.accept_cascades.is_given(),
         has_unique_id: attrs.unique_id.is_given(),
         settings: Some(settings(cx, attrs)),
     })
@@ -178,7 +175,6 @@ fn on_block(cx: &Ctxt, mut attrs: Attrs, block: ItemImpl) -> Option<OnSave> {
         function,
         block,
         active,
-        accepts_cascades: attrs.accept_cascades.is_given(),
         has_unique_id: attrs.unique_id.is_given(),
         settings: has_settings.then(|| settings(cx, attrs)),
     })

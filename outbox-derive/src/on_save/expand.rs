@@ -15,7 +15,7 @@ use crate::internals::span::generated_at;
 const HOOKS: [&str; 4] = ["before_save", "after_save", "before_delete", "after_delete"];
 
 pub(super) fn expand(on_save: &OnSave, krate: &Path) -> TokenStream {
-    let OnSave { item, function, block, settings, accepts_cascades, .. } = on_save;
+    let OnSave { item, function, block, settings, .. } = on_save;
     let is_hook = |item: &&ImplItem| matches!(item, ImplItem::Fn(hook) if HOOKS.iter().any(|name| hook.sig.ident == name));
     let (own, others): (Vec<_>, Vec<_>) = block.items.iter().partition(is_hook);
     let is_async_trait = |attribute: &&Attribute| {
@@ -67,7 +67,7 @@ pub(super) fn expand(on_save: &OnSave, krate: &Path) -> TokenStream {
                 #hooks
             }
 
-            __o::inventory::submit!(__o::on_save::Registered::of::<<#model as __o::ModelTrait>::Entity>(#accepts_cascades));
+            __o::inventory::submit!(__o::on_save::Registered::of::<<#model as __o::ModelTrait>::Entity>());
 
             #methods
         };

@@ -53,9 +53,9 @@ impl<'a> SourceTable<'a> {
     ) -> Result<Self, Obstacle> {
         let (backend, table) = (store.dialect.backend, &source.table);
         let stored = key_columns::read(&store.db, &store.names, table).await?;
-        if stored.hides_rows {
+        if let Some(policy) = &stored.missing_policy {
             return Err(Obstacle::Problem(format!(
-                "row-level security can hide rows of {table} from this login; give it BYPASSRLS, or a policy with USING (true)"
+                "row-level security can hide rows of {table} from this login; run `{policy}`, and drop restrictive policies"
             )));
         }
         let find = |name: &str| {

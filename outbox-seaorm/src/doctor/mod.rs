@@ -56,7 +56,7 @@ pub async fn examine(store: &SeaOrmStore, options: &DoctorOptions) -> Result<Dia
     diagnosis.at = at;
     let cx = SqlDoctorContext { store, options, at };
     server::check(&cx, &mut diagnosis).await;
-    setup::check_server(&cx, &mut diagnosis).await;
+    setup::check(&cx, tables.is_ok(), &mut diagnosis).await;
     if let Err(error) = tables {
         if error.kind() != StoreErrorKind::Setup {
             return Err(error);
@@ -66,7 +66,6 @@ pub async fn examine(store: &SeaOrmStore, options: &DoctorOptions) -> Result<Dia
         return Ok(diagnosis);
     }
     tables::check(&cx, &mut diagnosis).await;
-    setup::check_tables(&cx, &mut diagnosis).await;
     // This check needs the same privileges as the check for long transactions, which is already reported if skipped.
     let sees_sessions = diagnosis.checked.contains(&server::LONG_TRANSACTIONS);
     if sees_sessions && let Some(sessions) = store.dialect.doctor.backend.sessions() {

@@ -1,9 +1,8 @@
-//! Finds setups of a database with which events would be hidden, stuck or out of order. A start, relays and `outbox doctor` report
-//! them, according to their [`Impact`].
+//! Finds set-ups of a database with which events would be hidden, stuck or out of order.
 //!
-//! `store/upkeep/risks.rs` has the checks of a start, and `store/upkeep/check.rs` those of a relay, which repeats the checks for
-//! truncated tables, sequences and row-level security every ten seconds. To repair a sequence that is behind, it locks the table,
-//! advances the sequence, and gives new ids to the ordered rows that were stored meanwhile.
+//! [`checks`] lists those that a start, a relay and `outbox doctor` run. What a relay can repair isn't in that list, because it mustn't
+//! fail a start: `store/upkeep/check.rs` looks for truncated tables and sequences that are behind every ten seconds. To repair such a
+//! sequence, it locks the table, advances the sequence, and gives new ids to the ordered rows that were stored meanwhile.
 
 mod citus;
 mod postgres;
@@ -11,54 +10,88 @@ mod sequence;
 mod server;
 mod tables;
 
-pub(crate) use citus::citus;
-pub(crate) use postgres::{encoding, is_only_in_later_schema, row_security, search_path};
-pub(crate) use sequence::{
-    CheckingSession, Sequence, SequenceReport, cached_sequences, has_grown_since, ids, read_sequences,
-    sequences,
-};
-pub(crate) use server::{server_kind, temporary_folder};
-pub(crate) use tables::{lacks_rows, lanes, other_engines, storage, unique_index, unlogged_tables};
+pub(crate) use postgres::{hides_all_events, is_only_in_later_schema, row_security};
+pub(crate) use sequence::{CheckingSession, SequenceReport, has_grown_since, ids, read_sequences};
+pub(crate) use server::temporary_folder;
+pub(crate) use tables::{lacks_rows, lanes, unique_index};
 
 use crate::sql::{
     names::TableNames,
     template::{Param, Params, statement},
 };
-use sea_orm::{ConnectionTrait, DbBackend, DbErr, QueryResult};
-use std::fmt;
+use outbox_core::SetupRisk;
+use sea_orm::{
+    ConnectionTrait,
+    DatabaseBackend::{MySql, Postgres},
+    DbBackend, DbErr, QueryResult,
+};
 
-/// How a setup problem affects a relay, ordered from worst to mildest.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Impact {
-    /// The relay refuses to start, or becomes unhealthy if it is already running.
-    Fatal,
-    /// The relay runs, but probably sees no rows, so it is unhealthy.
-    Unhealthy,
-    /// Events can be lost, repeated or reordered. A start fails unless that is accepted, and a running relay continues.
-    Risk,
-    /// Nothing is lost. The relay logs a warning.
-    Warning,
+/// Joins what was found and its consequence in the problem of a risk. The doctor prints the two apart.
+pub(crate) const CONSEQUENCE: &str = ", so ";
+
+const MIGRATE: &str = "run `outbox migrate up` as the owner of the tables";
+
+pub(crate) type SetupResult = Result<Vec<SetupRisk>, DbErr>;
+
+/// A search for risks of the outbox's tables or their server. It only reads the catalogue, or rows that `outbox_viewer` may read, and
+/// keeps no state in its session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Check {
+    Server,
+    SafeUpdates,
+    Storage,
+    Citus,
+    Encoding,
+    RowSecurity,
+    SequenceCaches,
+    SearchPath,
 }
 
-/// A problem of the database setup, with the texts for a finding of `outbox doctor`.
-#[derive(Clone, Debug)]
-pub(crate) struct SetupProblem {
-    pub(crate) code: &'static str,
-    /// What has the problem, for accepting it as a risk.
-    pub(crate) subject: String,
-    pub(crate) impact: Impact,
-    pub(crate) what: String,
-    pub(crate) why: &'static str,
-    pub(crate) fix: String,
+const CHECKS: [(Check, &str, &[DbBackend]); 8] = [
+    (Check::Server, "the kind of server", &[Postgres, MySql]),
+    (Check::SafeUpdates, "safe updates", &[MySql]),
+    (Check::Storage, "the storage of the tables", &[Postgres, MySql]),
+    (Check::Citus, "distributed tables", &[Postgres]),
+    (Check::Encoding, "the encoding", &[Postgres]),
+    (Check::RowSecurity, "row-level security", &[Postgres]),
+    (Check::SequenceCaches, "the caches of sequences", &[Postgres]),
+    (Check::SearchPath, "the search path", &[Postgres]),
+];
+
+/// Returns the checks for a kind of database, each with what it examines.
+pub(crate) fn checks(backend: DbBackend) -> Vec<(Check, &'static str)> {
+    let applicable = CHECKS.into_iter().filter(|(.., backends)| backends.contains(&backend));
+    applicable.map(|(check, what, _)| (check, what)).collect()
 }
 
-impl fmt::Display for SetupProblem {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}, so {}; {}", self.what, self.why, self.fix)
+impl Check {
+    /// Whether its risks also concern a process that only saves.
+    pub(crate) fn concerns_saves(self) -> bool {
+        !matches!(self, Self::RowSecurity | Self::SafeUpdates)
+    }
+
+    /// With `all_logins`, it also warns of other logins that could run a relay.
+    pub(crate) async fn run(
+        self,
+        target: &CheckTarget<'_, impl ConnectionTrait>,
+        all_logins: bool,
+    ) -> SetupResult {
+        match self {
+            Self::Server => server::server_kind(target).await,
+            Self::SafeUpdates => server::safe_updates(target).await,
+            Self::Storage => tables::storage(target).await,
+            Self::Citus => citus::citus(target).await,
+            Self::Encoding => postgres::encoding(target).await,
+            Self::RowSecurity => row_security(target, all_logins).await,
+            Self::SequenceCaches => sequence::caches(target).await,
+            Self::SearchPath => postgres::search_path(target).await,
+        }
     }
 }
 
-pub(crate) type SetupResult = Result<Vec<SetupProblem>, DbErr>;
+fn risk(code: &'static str, subject: &str, what: &str, why: &str, fix: &str) -> SetupRisk {
+    SetupRisk::new(code, subject, [what, CONSEQUENCE, why].concat(), fix)
+}
 
 /// The connection and the table names that setup checks run on.
 pub(crate) struct CheckTarget<'a, C> {

@@ -1,9 +1,15 @@
 //! Checks row-level security, the search path and the encoding on PostgreSQL. Other databases have none of these problems.
 
-use super::{CheckTarget, Impact, SetupProblem, SetupResult};
-use crate::sql::{Fault, fault, setup as sql};
-use outbox_core::spi::{code, shell};
+use super::{CheckTarget, SetupResult, risk};
+use crate::sql::{Fault, fault, names::TABLES, setup as sql};
+use outbox_core::{
+    RiskSeverity, SetupRisk,
+    spi::{code, shell},
+};
 use sea_orm::{ConnectionTrait, DbErr};
+
+/// The tables without whose rows no relay works. Services that don't use a feature can do without the others.
+const ESSENTIAL_TABLES: [&str; 4] = ["outbox", "outbox_deliveries", "outbox_lanes", "outbox_control"];
 
 /// Reports row-level security policies that can hide rows from this login. With `all_logins`, it also checks other logins
 /// that could run a relay.
@@ -11,39 +17,45 @@ pub(crate) async fn row_security(
     target: &CheckTarget<'_, impl ConnectionTrait>,
     all_logins: bool,
 ) -> SetupResult {
-    let mut problems = Vec::new();
+    let mut risks = Vec::new();
     if !target.is_postgres() {
-        return Ok(problems);
+        return Ok(risks);
     }
-    let tables = ["outbox", "outbox_deliveries", "outbox_lanes", "outbox_control"];
-    for (name, row) in target.query_each(sql::ROW_SECURITY, &tables).await? {
-        let login: String = row.try_get("", "login")?;
-        let is_own: bool = row.try_get("", "is_own")?;
-        if !is_own && !all_logins {
-            continue;
+    let tables = [&TABLES.map(|(_, table)| table)[..], &["outbox_migrations"]].concat();
+    let mut rows = Vec::new();
+    for (name, suspect) in target.query_each(sql::MAY_HAVE_POLICIES, &tables).await? {
+        if all_logins || suspect.try_get("", "is_own")? {
+            rows.extend(target.query(sql::ROW_SECURITY, name).await?.into_iter().map(|row| (name, row)));
         }
-        let table = target.quoted(name);
-        let has_policy: bool = row.try_get("", "has_policy")?;
-        let impact = match (is_own, has_policy) {
-            (true, false) => Impact::Fatal,
-            (true, true) if name == "outbox" && target.finds(sql::ALL_HIDDEN).await? => Impact::Unhealthy,
-            (true, true) => Impact::Risk,
-            (false, _) => Impact::Warning,
-        };
-        let hides = if has_policy && impact != Impact::Unhealthy { "can hide" } else { "hides" };
-        problems.push(SetupProblem {
-            code: "row-security",
-            subject: target.tables.raw(name),
-            impact,
-            what: format!("row-level security {hides} rows of {table} from the login {login}"),
-            why: "a relay with this login doesn't deliver their events",
-            fix: format!(
-                "run {}, and drop restrictive policies",
-                code(&format!("CREATE POLICY relay ON {table} TO {login} USING (true)"))
-            ),
-        });
     }
-    Ok(problems)
+    for (name, row) in rows {
+        let login: String = row.try_get("", "login")?;
+        let has_policy: bool = row.try_get("", "has_policy")?;
+        let hides = if has_policy { "can hide" } else { "hides" };
+        let what =
+            format!("row-level security {hides} rows of {} from the login {login}", target.quoted(name));
+        let why = "a relay with this login can leave events undelivered, repeat their effects, or keep deleted data";
+        let fix =
+            format!("run {}, and drop restrictive policies", code(&row.try_get::<String>("", "remedy")?));
+        let found = risk("row-security", &target.tables.raw(name), &what, why, &fix);
+        if row.try_get("", "is_own")? {
+            risks.push(if !has_policy && ESSENTIAL_TABLES.contains(&name) { found.fatal() } else { found });
+        } else if all_logins {
+            risks.push(found.warning());
+        }
+    }
+    Ok(risks)
+}
+
+/// Whether a risk is a policy that seems to hide the whole outbox from this login. A relay is then unhealthy, even if the risk is
+/// accepted. It still starts, because an outbox that a purge has emptied looks the same.
+pub(crate) async fn hides_all_events(
+    target: &CheckTarget<'_, impl ConnectionTrait>,
+    risk: &SetupRisk,
+) -> Result<bool, DbErr> {
+    Ok((risk.code(), risk.severity()) == ("row-security", RiskSeverity::Error)
+        && risk.problem().contains(&target.quoted("outbox"))
+        && target.finds(sql::ALL_HIDDEN).await?)
 }
 
 /// Whether the first schema of a custom search path lacks the outbox, and this login could create it there. An outbox
@@ -56,62 +68,66 @@ pub(crate) async fn is_only_in_later_schema(
         && target.finds(sql::NEEDS_OWN_TABLES).await?)
 }
 
-pub(crate) async fn search_path(target: &CheckTarget<'_, impl ConnectionTrait>) -> SetupResult {
-    let mut problems = Vec::new();
-    if !target.is_postgres() || target.tables.schema_name().is_some() {
-        return Ok(problems);
+pub(super) async fn search_path(target: &CheckTarget<'_, impl ConnectionTrait>) -> SetupResult {
+    let mut risks = Vec::new();
+    if target.tables.schema_name().is_some() {
+        return Ok(risks);
     }
     for (index, row) in target.query(sql::SCHEMAS, "outbox").await?.iter().enumerate() {
-        let schema: String = row.try_get("", "name")?;
-        let first: String = row.try_get("", "first")?;
+        let (schema, first, bare, has_tenants): (String, String, String, bool) =
+            row.try_get_many_by_index()?;
         if index == 0 && schema != first {
-            problems.push(SetupProblem {
-                code: "outbox-shared",
-                subject: row.try_get("", "bare")?,
-                impact: if row.try_get("", "has_tenants")? { Impact::Risk } else { Impact::Warning },
-                what: format!("the outbox is in the schema {schema}, not in {first}, which is first in the search path"),
-                why: "relays handle the events of all logins and tenants that find it there",
-                fix: format!("if that is intended, name the schema in `TableNames`; otherwise run `outbox --schema {} migrate up`", shell(&first)),
-            });
-        } else if index > 0 && is_abandoned(target, &schema).await? {
-            problems.push(SetupProblem {
-                code: "outbox-hidden",
-                subject: row.try_get("", "bare")?,
-                impact: Impact::Warning,
-                what: format!("events wait in the outbox of the schema {schema}, which has no relay and is later in the search path"),
-                why: "relays with this search path don't deliver them",
-                fix: format!("run a relay with the schema {schema} in its `TableNames`"),
+            let what = format!(
+                "the outbox is in the schema {schema}, not in {first}, which is first in the search path"
+            );
+            let why = "relays handle the events of all logins and tenants that find it there";
+            let fix = format!(
+                "if that is intended, name the schema in `TableNames`; otherwise run `outbox --schema {} migrate up`",
+                shell(&first)
+            );
+            let found = risk("outbox-shared", &bare, &what, why, &fix);
+            risks.push(if has_tenants { found } else { found.warning() });
+        } else if index > 0 && is_abandoned(target, &schema, "TRUE").await? {
+            let what = format!(
+                "events wait in the outbox of the schema {schema}, which has no relay and is later in the search path"
+            );
+            let why = "relays with this search path don't deliver them";
+            let fix = format!("run a relay with the schema {schema} in its `TableNames`");
+            let found = risk("outbox-hidden", &bare, &what, why, &fix);
+            risks.push(if is_abandoned(target, &schema, sql::IS_NO_RESTART).await? {
+                found
+            } else {
+                found.warning()
             });
         }
     }
-    Ok(problems)
+    Ok(risks)
 }
 
+/// Whether events or deliveries that meet a condition wait in a schema without a relay.
 async fn is_abandoned(
     target: &CheckTarget<'_, impl ConnectionTrait>,
     quoted_schema: &str,
+    condition: &str,
 ) -> Result<bool, DbErr> {
     let names = target.tables.for_backend(target.db.get_database_backend());
-    let [outbox, control] =
-        ["outbox", "outbox_control"].map(|table| format!("{quoted_schema}.{}", names.bare(table)));
-    match target.db.execute_unprepared(&sql::with_index_plans(&sql::is_abandoned(&outbox, &control))).await {
-        // An outbox that this login can't read belongs to another application.
-        Err(error) if matches!(fault(&error), Fault::Denied | Fault::Schema) => Ok(false),
-        found => Ok(found?.rows_affected() > 0),
+    let in_schema = |table| format!("{quoted_schema}.{}", names.bare(table));
+    for table in ["outbox", "outbox_deliveries"] {
+        let query =
+            sql::is_abandoned(&in_schema(table), &in_schema("outbox_control"), &names.fill(condition));
+        match target.db.execute_unprepared(&sql::with_index_plans(&query)).await {
+            Ok(found) if found.rows_affected() > 0 => return Ok(true),
+            // An outbox that this login can't read belongs to another application.
+            Err(error) if !matches!(fault(&error), Fault::Denied | Fault::Schema) => return Err(error),
+            _ => {}
+        }
     }
+    Ok(false)
 }
 
-pub(crate) async fn encoding(target: &CheckTarget<'_, impl ConnectionTrait>) -> SetupResult {
-    if !target.is_postgres() {
-        return Ok(Vec::new());
-    }
+pub(super) async fn encoding(target: &CheckTarget<'_, impl ConnectionTrait>) -> SetupResult {
     let Some(row) = target.query(sql::NARROW_ENCODING, "outbox").await?.pop() else { return Ok(Vec::new()) };
-    Ok(vec![SetupProblem {
-        code: "encoding",
-        subject: "database".to_owned(),
-        impact: Impact::Warning,
-        what: format!("the encoding of the database is {}", row.try_get_by_index::<String>(0)?),
-        why: "events with other characters can't be saved, and such a message stops its consumer",
-        fix: "use a database with the encoding UTF8".to_owned(),
-    }])
+    let what = format!("the encoding of the database is {}", row.try_get_by_index::<String>(0)?);
+    let why = "events with other characters can't be saved, and such a message stops its consumer";
+    Ok(vec![risk("encoding", "database", &what, why, "use a database with the encoding UTF8").warning()])
 }

@@ -1,9 +1,9 @@
 //! Checks the sequences that give rows their ids on PostgreSQL. The ids of a key have to follow the order of its commits.
 
-use super::{CheckTarget, Impact, SetupProblem, SetupResult};
+use super::{CheckTarget, MIGRATE, SetupResult, risk};
 use crate::sql::setup as sql;
 use chrono::{DateTime, Utc};
-use outbox_core::spi::code;
+use outbox_core::{SetupRisk, spi::code};
 use sea_orm::{ConnectionTrait, DbErr};
 
 /// The tables whose ids come from sequences.
@@ -34,22 +34,6 @@ impl Sequence {
     /// Whether it has a cache that reorders events, and the login may turn that off.
     pub(crate) fn has_repairable_cache(&self) -> bool {
         self.is_cached() && self.is_owned
-    }
-
-    /// Reports a cache that reorders events.
-    pub(crate) fn cache_problem(
-        &self,
-        target: &CheckTarget<'_, impl ConnectionTrait>,
-    ) -> Option<SetupProblem> {
-        let Self { table, name, cache, .. } = self;
-        self.is_cached().then(|| SetupProblem {
-            code: "sequence-cached",
-            subject: target.tables.raw(table),
-            impact: Impact::Risk,
-            what: format!("each session takes {cache} ids at a time from the sequence {name}"),
-            why: REORDERS,
-            fix: format!("run {}", code(&format!("ALTER SEQUENCE {name} CACHE 1"))),
-        })
     }
 }
 
@@ -86,25 +70,21 @@ async fn list(
     Ok(sequences)
 }
 
-/// Returns the sequences whose cache reorders events. It needs no privileges.
-pub(crate) async fn cached_sequences(
-    target: &CheckTarget<'_, impl ConnectionTrait>,
-) -> Result<Vec<Sequence>, DbErr> {
-    Ok(list(target, &ORDERED_TABLES).await?.into_iter().filter(Sequence::is_cached).collect())
+/// Reports the sequences whose cache reorders events. It needs no privileges.
+pub(super) async fn caches(target: &CheckTarget<'_, impl ConnectionTrait>) -> SetupResult {
+    let found = |Sequence { table, name, cache, .. }| {
+        let what = format!("each session takes {cache} ids at a time from the sequence {name}");
+        let fix = format!("run {}", code(&format!("ALTER SEQUENCE {name} CACHE 1")));
+        risk("sequence-cached", &target.tables.raw(table), &what, REORDERS, &fix)
+    };
+    Ok(list(target, &ORDERED_TABLES).await?.into_iter().filter(Sequence::is_cached).map(found).collect())
 }
 
 /// Reads all sequences, and compares them with their tables as far as the login may.
 pub(crate) async fn read_sequences(
     target: &CheckTarget<'_, impl ConnectionTrait>,
 ) -> Result<Vec<Sequence>, DbErr> {
-    compare(target, &SEQUENCE_TABLES).await
-}
-
-async fn compare(
-    target: &CheckTarget<'_, impl ConnectionTrait>,
-    tables: &[&'static str],
-) -> Result<Vec<Sequence>, DbErr> {
-    let mut sequences = list(target, tables).await?;
+    let mut sequences = list(target, &SEQUENCE_TABLES).await?;
     let mut readable: Vec<_> = sequences.iter_mut().filter(|sequence| sequence.is_behind.is_some()).collect();
     let conditions: Vec<_> = readable
         .iter()
@@ -134,7 +114,8 @@ pub(crate) async fn has_grown_since(
 
 /// The result of checking the id sequences.
 pub(crate) struct SequenceReport {
-    pub(crate) problems: Vec<SetupProblem>,
+    /// The risks of sequences that are behind, and determine the order of events.
+    pub(crate) behind: Vec<SetupRisk>,
     /// Whether a repair would change any sequence, including those that don't affect the order of events.
     pub(crate) needs_repair: bool,
     /// Whether the login can't read the outbox's sequence, so that only new rows can show that it is behind.
@@ -144,28 +125,15 @@ pub(crate) struct SequenceReport {
 
 /// Checks all id sequences. The login needs the privileges of a relay.
 pub(crate) async fn ids(target: &CheckTarget<'_, impl ConnectionTrait>) -> Result<SequenceReport, DbErr> {
-    ids_of(target, &SEQUENCE_TABLES).await
-}
-
-/// Checks the id sequences that determine the order of events within a key.
-pub(crate) async fn sequences(target: &CheckTarget<'_, impl ConnectionTrait>) -> SetupResult {
-    Ok(ids_of(target, &ORDERED_TABLES).await?.problems)
-}
-
-async fn ids_of(
-    target: &CheckTarget<'_, impl ConnectionTrait>,
-    tables: &[&'static str],
-) -> Result<SequenceReport, DbErr> {
-    let sequences = compare(target, tables).await?;
-    let mut problems = Vec::new();
+    let sequences = read_sequences(target).await?;
+    let mut behind = Vec::new();
     for sequence in sequences.iter().filter(|sequence| ORDERED_TABLES.contains(&sequence.table)) {
-        problems.extend(lag_problem(target, sequence).await?);
-        problems.extend(sequence.cache_problem(target));
+        behind.extend(lag(target, sequence).await?);
     }
     let needs_repair =
         |sequence: &Sequence| sequence.is_behind == Some(true) || sequence.has_repairable_cache();
     Ok(SequenceReport {
-        problems,
+        behind,
         needs_repair: sequences.iter().any(needs_repair),
         is_inferred: sequences
             .iter()
@@ -179,12 +147,12 @@ async fn has_newer_rows_first(target: &CheckTarget<'_, impl ConnectionTrait>) ->
     Ok(target.db.execute_unprepared(&sql::with_index_plans(&query)).await?.rows_affected() > 0)
 }
 
-async fn lag_problem(
+async fn lag(
     target: &CheckTarget<'_, impl ConnectionTrait>,
     sequence: &Sequence,
-) -> Result<Option<SetupProblem>, DbErr> {
+) -> Result<Option<SetupRisk>, DbErr> {
     let Sequence { table, name, is_behind, .. } = sequence;
-    let mut fix = "run `outbox migrate up` as the owner of the tables".to_owned();
+    let mut fix = MIGRATE.to_owned();
     let is_behind = if let Some(is_behind) = is_behind {
         *is_behind
     } else {
@@ -195,14 +163,7 @@ async fn lag_problem(
         // Deliveries have the times of their events, so they leave no such traces.
         *table == "outbox" && has_newer_rows_first(target).await?
     };
-    Ok(is_behind.then(|| SetupProblem {
-        code: "sequence-behind",
-        subject: target.tables.raw(table),
-        impact: Impact::Fatal,
-        what: format!(
-            "the sequence {name} is behind the ids of the {table} table, as after logical replication"
-        ),
-        why: REORDERS,
-        fix,
-    }))
+    let what =
+        format!("the sequence {name} is behind the ids of the {table} table, as after logical replication");
+    Ok(is_behind.then(|| risk("sequence-behind", &target.tables.raw(table), &what, REORDERS, &fix).fatal()))
 }

@@ -1,8 +1,8 @@
-//! Detects servers that speak the protocol of a supported database, but lock differently, and SQLite without a temporary folder.
+//! Detects servers that speak the protocol of a supported database, but lock differently, and settings with which statements fail.
 
-use super::{CheckTarget, Impact, SetupProblem, SetupResult};
+use super::{CheckTarget, SetupResult, risk};
 use crate::sql::{
-    setup::{CLUSTER, VERSION},
+    setup::{CLUSTER, SAFE_UPDATES, VERSION},
     temporary_files::{NO_FOLDER, REMEDY, lacks_temporary_storage},
 };
 use sea_orm::{ConnectionTrait, DbBackend, QueryResult};
@@ -24,38 +24,26 @@ const SERVERS: [(&str, &str, &str); 4] = [
     ("Vitess", "Vitess", OTHER_LOCKS),
 ];
 
-pub(crate) async fn server_kind(target: &CheckTarget<'_, impl ConnectionTrait>) -> SetupResult {
-    let backend = target.db.get_database_backend();
-    if backend == DbBackend::Sqlite {
-        return Ok(Vec::new());
-    }
-    let problem = |subject: &str, what, why, fix: &str| SetupProblem {
-        code: "server-untested",
-        subject: subject.to_lowercase(),
-        impact: Impact::Risk,
-        what,
-        why,
-        fix: fix.to_owned(),
-    };
-    let mut problems = Vec::new();
+pub(super) async fn server_kind(target: &CheckTarget<'_, impl ConnectionTrait>) -> SetupResult {
+    let mut risks = Vec::new();
     for row in target.query(VERSION, "outbox").await? {
         let version: String = row.try_get_by_index(0)?;
-        problems.extend(SERVERS.iter().filter(|(part, ..)| version.contains(part)).map(|(_, name, risk)| {
+        risks.extend(SERVERS.iter().filter(|(part, ..)| version.contains(part)).map(|(_, name, why)| {
             let fix = "run the tests of this library against it, or use PostgreSQL, MariaDB or MySQL";
-            problem(name, format!("the server is {name}"), *risk, fix)
+            risk("server-untested", &name.to_lowercase(), &format!("the server is {name}"), why, fix)
         }));
     }
-    if backend == DbBackend::MySql {
+    if target.db.get_database_backend() == DbBackend::MySql {
         let rows = target.query(CLUSTER, "outbox").await?;
         let variables: Vec<_> =
             rows.iter().map(QueryResult::try_get_many_by_index).collect::<Result<_, _>>()?;
-        problems.extend(cluster(&variables).map(|kind| {
-            let what = "the server is a node of a cluster that accepts several writers".to_owned();
+        risks.extend(cluster(&variables).map(|kind| {
+            let what = "the server is a node of a cluster that accepts several writers";
             let fix = "connect all services and relays to the same node. The server can't show that, so then accept this risk";
-            problem(kind, what, LOCAL_LOCKS, fix)
+            risk("server-untested", kind, what, LOCAL_LOCKS, fix)
         }));
     }
-    Ok(problems)
+    Ok(risks)
 }
 
 /// Names the kind of cluster with several writers that the variables of a MySQL server show.
@@ -68,15 +56,17 @@ fn cluster(variables: &[(String, String)]) -> Option<&'static str> {
     (value("group_replication_single_primary_mode") == Some("OFF")).then_some("group-replication")
 }
 
-/// Finds connections to SQLite that can store temporary data neither in a file nor in memory.
+/// Finds the mode of MySQL that rejects each change whose plan scans a table, even the list of its own values.
+pub(super) async fn safe_updates(target: &CheckTarget<'_, impl ConnectionTrait>) -> SetupResult {
+    let why = "the server rejects the statement that records a handler's failure";
+    let fix = "run `SET GLOBAL sql_safe_updates = 0`, and remove it from the settings of the server and of your connections";
+    let found = || risk("safe-updates", "database", "the connection has `sql_safe_updates`", why, fix);
+    Ok(Vec::from_iter(target.finds(SAFE_UPDATES).await?.then(found)))
+}
+
+/// Finds connections to SQLite that can store temporary data neither in a file nor in memory. It needs the application's pool.
 pub(crate) async fn temporary_folder(db: &impl ConnectionTrait) -> SetupResult {
-    let problem = || SetupProblem {
-        code: "temporary-folder",
-        subject: "database".to_owned(),
-        impact: Impact::Warning,
-        what: NO_FOLDER.to_owned(),
-        why: "large writes on the application's pool fail",
-        fix: REMEDY.to_owned(),
-    };
-    Ok(lacks_temporary_storage(db).await?.then(problem).into_iter().collect())
+    let why = "large writes on the application's pool fail";
+    let found = || risk("temporary-folder", "database", NO_FOLDER, why, REMEDY).warning();
+    Ok(Vec::from_iter(lacks_temporary_storage(db).await?.then(found)))
 }

@@ -1,6 +1,6 @@
 //! Finds the foreign keys with which the database changes rows by itself.
 //!
-//! Each query returns a key's table, its name, its parent table, and its actions on delete and on update. The last is NULL if
+//! Each query returns a key's table, its columns, its parent table, and its actions on delete and on update. The last is NULL if
 //! it refers to the parent's primary key: migrations often set that action, but such keys don't change.
 
 use super::{
@@ -10,11 +10,12 @@ use super::{
     upsert::formula::{is_blank, name_of, split_list, tokens},
 };
 use sea_orm::{ConnectionTrait, DbBackend, DbErr, Statement};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// A key that refers to a partitioned table has a further entry for each partition.
 const POSTGRES: &str = "WITH actions (code, name) AS (VALUES ('c', 'CASCADE'), ('n', 'SET NULL'), ('d', 'SET DEFAULT'))
-    SELECT t.name, f.conname::text, f.confrelid::regclass::text,
+    SELECT t.name, (SELECT string_agg(attname, ', ' ORDER BY array_position(f.conkey, attnum)) FROM pg_attribute
+                     WHERE attrelid = f.conrelid AND attnum = ANY (f.conkey)), f.confrelid::regclass::text,
            (SELECT name FROM actions WHERE code = f.confdeltype::text),
            (SELECT name FROM actions WHERE code = f.confupdtype::text AND NOT i.indisprimary)
       FROM pg_constraint AS f JOIN pg_index AS i ON i.indexrelid = f.conindid
@@ -23,17 +24,18 @@ const POSTGRES: &str = "WITH actions (code, name) AS (VALUES ('c', 'CASCADE'), (
         ON c.relname = t.name AND COALESCE(n.nspname = t.schema, pg_table_is_visible(c.oid))
      WHERE f.contype = 'f' AND NOT EXISTS (SELECT FROM pg_constraint WHERE oid = f.conparentid AND conrelid = f.conrelid)";
 
-/// MariaDB can hide the actions from a login with privileges only for tables. The second part lists each key again, without
-/// its parent, to detect that.
-const MYSQL: &str =
-    "SELECT CAST(TABLE_NAME AS CHAR), CAST(CONSTRAINT_NAME AS CHAR), CAST(REFERENCED_TABLE_NAME AS CHAR),
-           CAST(DELETE_RULE AS CHAR), CAST(IF(UNIQUE_CONSTRAINT_NAME <> 'PRIMARY', UPDATE_RULE, NULL) AS CHAR)
-      FROM information_schema.REFERENTIAL_CONSTRAINTS
-     WHERE CONSTRAINT_SCHEMA = COALESCE(?, DATABASE()) AND TABLE_NAME IN ({tables})
-     UNION SELECT CAST(TABLE_NAME AS CHAR), CAST(CONSTRAINT_NAME AS CHAR), '', NULL, NULL FROM information_schema.KEY_COLUMN_USAGE
-     WHERE TABLE_SCHEMA = COALESCE(?, DATABASE()) AND TABLE_NAME IN ({tables}) AND REFERENCED_TABLE_NAME IS NOT NULL";
+/// MariaDB can hide the actions from a login with privileges only for tables. The parent is then NULL. `DISTINCT` keeps the server
+/// from merging the subquery, after which it would open the tables of all schemas.
+const MYSQL: &str = "SELECT CAST(k.TABLE_NAME AS CHAR), CAST(k.names AS CHAR), CAST(r.REFERENCED_TABLE_NAME AS CHAR),
+           CAST(r.DELETE_RULE AS CHAR), CAST(IF(r.UNIQUE_CONSTRAINT_NAME <> 'PRIMARY', r.UPDATE_RULE, NULL) AS CHAR)
+      FROM (SELECT TABLE_NAME, CONSTRAINT_NAME, GROUP_CONCAT(COLUMN_NAME ORDER BY ORDINAL_POSITION SEPARATOR ', ') AS names
+              FROM information_schema.KEY_COLUMN_USAGE
+             WHERE TABLE_SCHEMA = COALESCE(?, DATABASE()) AND TABLE_NAME IN ({tables}) AND REFERENCED_TABLE_NAME IS NOT NULL
+             GROUP BY TABLE_NAME, CONSTRAINT_NAME) AS k
+      LEFT JOIN (SELECT DISTINCT * FROM information_schema.REFERENTIAL_CONSTRAINTS
+                  WHERE CONSTRAINT_SCHEMA = COALESCE(?, DATABASE()) AND TABLE_NAME IN ({tables})) AS r USING (TABLE_NAME, CONSTRAINT_NAME)";
 
-/// SQLite doesn't return a key's name, so its columns stand in. A schema that isn't attached would fail the query.
+/// A schema that isn't attached would fail the query.
 const SQLITE: &str = r#"SELECT t.column2, group_concat(f."from", ', '), f."table", f.on_delete,
            CASE WHEN min(p.pk) = 0 THEN f.on_update END
       FROM (SELECT DISTINCT * FROM (VALUES {tables})) AS t LEFT JOIN pragma_database_list AS d ON d.name = t.column1 COLLATE NOCASE
@@ -44,88 +46,88 @@ const SQLITE: &str = r#"SELECT t.column2, group_concat(f."from", ', '), f."table
 /// The actions that change rows.
 const ACTIONS: [&str; 3] = ["CASCADE", "SET NULL", "SET DEFAULT"];
 
-/// A foreign key, with those of its actions that can run.
-struct ForeignKey {
-    name: String,
-    parent: String,
-    on_delete: Option<String>,
-    on_update: Option<String>,
+/// A foreign key that changes rows.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Cascade {
+    /// The key's columns in lower case, which unlike its name are the same on each database. Empty if the login can't see the key.
+    pub(crate) columns: String,
+    pub(crate) description: String,
 }
 
-impl ForeignKey {
-    fn cascades(self) -> impl Iterator<Item = String> {
-        let Self { name, parent, on_delete, on_update } = self;
-        [("DELETE", on_delete), ("UPDATE", on_update)].into_iter().filter_map(move |(event, action)| {
-            let action = action.filter(|action| ACTIONS.contains(&&**action))?;
-            Some(format!("({name}) REFERENCES {parent} ON {event} {action}"))
-        })
+impl Cascade {
+    /// Returns `None` if neither the action on delete nor that on update changes rows.
+    fn of(columns: &str, parent: &str, on_delete: Option<&str>, on_update: Option<&str>) -> Option<Self> {
+        let describe = |event, action: Option<&str>| {
+            action
+                .filter(|action| ACTIONS.contains(action))
+                .map_or_default(|action| format!(" ON {event} {action}"))
+        };
+        let actions = describe("DELETE", on_delete) + &describe("UPDATE", on_update);
+        let description = format!("({columns}) REFERENCES {parent}{actions}");
+        (!actions.is_empty()).then(|| Self { columns: columns.to_lowercase(), description })
     }
 }
 
-/// Returns the tables whose rows a foreign key changes, with a description of each such key.
+/// Returns each foreign key that changes rows of these tables, with its table.
 pub(crate) async fn read<'a>(
     db: &impl ConnectionTrait,
     tables: &'a BTreeSet<EntityTable>,
-) -> Result<BTreeMap<&'a EntityTable, BTreeSet<String>>, DbErr> {
+) -> Result<Vec<(&'a EntityTable, Cascade)>, DbErr> {
     let sql = match db.get_database_backend() {
         DbBackend::Postgres => POSTGRES,
         DbBackend::MySql => MYSQL,
         _ => SQLITE,
     };
-    let mut cascades = BTreeMap::<_, BTreeSet<_>>::new();
-    let mut is_visible = BTreeMap::<_, bool>::new();
+    let (mut cascades, mut hidden) = (Vec::new(), BTreeSet::new());
     for (table, row) in query_catalogue(db, sql, tables).await? {
-        let (_, name, parent, on_delete, on_update): (String, String, String, _, _) =
-            row.try_get_many_by_index()?;
-        *is_visible.entry((table, name.clone())).or_default() |= !parent.is_empty();
-        cascades
-            .entry(table)
-            .or_default()
-            .extend(ForeignKey { name, parent, on_delete, on_update }.cascades());
+        let (_, columns, parent, on_delete, on_update): (
+            String,
+            String,
+            Option<String>,
+            Option<String>,
+            Option<String>,
+        ) = row.try_get_many_by_index()?;
+        if let Some(parent) = parent {
+            let cascade = Cascade::of(&columns, &parent, on_delete.as_deref(), on_update.as_deref());
+            cascades.extend(cascade.map(|cascade| (table, cascade)));
+        } else {
+            hidden.insert(table);
+        }
     }
-    let hidden: BTreeSet<_> =
-        is_visible.into_iter().filter(|(_, is_visible)| !is_visible).map(|((table, _), _)| table).collect();
     for table in hidden {
-        cascades.entry(table).or_default().extend(from_definition(db, table).await?);
+        cascades.extend(from_definition(db, table).await?.into_iter().map(|cascade| (table, cascade)));
     }
-    cascades.retain(|_, keys| !keys.is_empty());
     Ok(cascades)
 }
 
 /// Reads the cascades from a table's definition, which MariaDB shows to a login with any privilege for the whole table.
-async fn from_definition(db: &impl ConnectionTrait, table: &EntityTable) -> Result<Vec<String>, DbErr> {
+async fn from_definition(db: &impl ConnectionTrait, table: &EntityTable) -> Result<Vec<Cascade>, DbErr> {
     let Some(items) = definition(db, &table.quoted(DbBackend::MySql)).await? else {
-        return Ok(vec![
-            "possibly any, because this login needs SELECT for the whole table to see their actions"
-                .to_owned(),
-        ]);
+        let description =
+            "possibly any, because this login needs SELECT for the whole table to see its actions";
+        return Ok(vec![Cascade { columns: String::new(), description: description.to_owned() }]);
     };
     let mut cascades = Vec::new();
     for item in &items {
         let words: Vec<_> = item.iter().map(String::as_str).collect();
-        let ["CONSTRAINT", name, "FOREIGN", "KEY", rest @ ..] = &words[..] else { continue };
-        let ["REFERENCES", reference @ ..] = split_list(rest).1 else { continue };
+        let ["CONSTRAINT", _, "FOREIGN", "KEY", rest @ ..] = &words[..] else { continue };
+        let (own_columns, ["REFERENCES", reference @ ..]) = split_list(rest) else { continue };
         let (columns, actions) = split_list(reference);
         let parent: Vec<_> =
             reference.iter().take_while(|word| **word != "(").step_by(2).map(|word| unquoted(word)).collect();
-        let action = |event| {
-            let actions = actions.join(" ");
-            ACTIONS
-                .into_iter()
-                .find(|action| actions.contains(&format!("ON {event} {action}")))
-                .map(str::to_owned)
-        };
+        let actions = actions.join(" ");
+        let action =
+            |event| ACTIONS.into_iter().find(|action| actions.contains(&format!("ON {event} {action}")));
         let mut on_update = action("UPDATE");
         if on_update.is_some() && is_primary_key(db, table, &parent, &names(&columns)).await? {
             on_update = None;
         }
-        let key = ForeignKey {
-            name: unquoted(name),
-            parent: parent.join("."),
-            on_delete: action("DELETE"),
+        cascades.extend(Cascade::of(
+            &names(&own_columns).join(", "),
+            &parent.join("."),
+            action("DELETE"),
             on_update,
-        };
-        cascades.extend(key.cascades());
+        ));
     }
     Ok(cascades)
 }

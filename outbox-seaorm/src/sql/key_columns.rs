@@ -12,7 +12,8 @@ const POSTGRES: &str = "SELECT CAST(a.attname AS text) AS name, NOT a.attnotnull
         CAST(COALESCE(array_position(CAST(i.indkey AS smallint[]), a.attnum), 100 + a.attnum) AS bigint) AS key_position,
         format_type(COALESCE(d.typbasetype, a.atttypid), NULL) AS data_type,
         format_type(COALESCE(d.typbasetype, a.atttypid), COALESCE(d.typtypmod, a.atttypmod)) AS full_type,
-        CAST(c.collname AS text) AS collation_name, row_security_active(a.attrelid) AS has_policies,
+        CAST(c.collname AS text) AS collation_name,
+        row_security_active(a.attrelid) OR (SELECT relkind = 'v' FROM pg_class WHERE oid = a.attrelid) AS may_have_policies,
         (SELECT string_agg(quote_literal(e.enumlabel), ',' ORDER BY e.enumsortorder) FROM pg_enum AS e
           WHERE e.enumtypid = COALESCE(d.typbasetype, a.atttypid)) AS members
       FROM pg_attribute AS a LEFT JOIN pg_index AS i ON i.indrelid = a.attrelid AND i.indisprimary
@@ -76,8 +77,8 @@ pub(crate) struct StoredColumn {
 #[derive(Debug)]
 pub(crate) struct StoredTable {
     pub(crate) columns: Vec<StoredColumn>,
-    /// Whether row-level security may hide rows from this login.
-    pub(crate) hides_rows: bool,
+    /// If row-level security may hide rows from this login, the statement that creates the missing policy.
+    pub(crate) missing_policy: Option<String>,
 }
 
 /// Reads the catalogue, which waits for no lock of the table.
@@ -87,7 +88,7 @@ pub(crate) async fn read(
     table: &EntityTable,
 ) -> Result<StoredTable, DbErr> {
     let backend = db.get_database_backend();
-    let name = || [table.name.into(), table.schema.clone().into()];
+    let name = || [(&*table.name).into(), table.schema.clone().into()];
     let query = match backend {
         DbBackend::Postgres => {
             Statement::from_sql_and_values(backend, POSTGRES, [table.quoted(backend).into()])
@@ -98,17 +99,19 @@ pub(crate) async fn read(
     let rows = db.query_all_raw(query).await?;
     let columns = rows.iter().map(|row| StoredColumn::of(backend, row)).collect::<Result<_, _>>()?;
 
-    let mut hides_rows = false;
+    let mut missing_policy = None;
     if backend == DbBackend::Postgres
         && let Some(first) = rows.first()
-        && first.try_get("", "has_policies")?
+        && first.try_get("", "may_have_policies")?
     {
         let params = template::Params::default().with("table", table.quoted(backend));
         for login in db.query_all_raw(template::statement(backend, names, ROW_SECURITY, &params)).await? {
-            hides_rows |= login.try_get::<bool>("", "is_own")?;
+            if login.try_get("", "is_own")? && login.try_get("", "hides_rows")? {
+                missing_policy = login.try_get("", "remedy")?;
+            }
         }
     }
-    Ok(StoredTable { columns, hides_rows })
+    Ok(StoredTable { columns, missing_policy })
 }
 
 impl StoredColumn {

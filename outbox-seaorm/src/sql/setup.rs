@@ -8,38 +8,49 @@ pub(crate) const VERSION: &str = "SELECT version()";
 pub(crate) const CLUSTER: &str = "SHOW VARIABLES
      WHERE Variable_name IN ('wsrep_on', 'wsrep_provider', 'group_replication_single_primary_mode')";
 
-/// Selects the engine of a table that has no transactions. A view has no engine.
-pub(crate) const OTHER_ENGINE: &str = "SELECT CAST(t.ENGINE AS CHAR) FROM information_schema.TABLES AS t
-     WHERE t.TABLE_SCHEMA = COALESCE(:schema, DATABASE()) AND t.TABLE_NAME = :bare
-       AND t.ENGINE IN (SELECT e.ENGINE FROM information_schema.ENGINES AS e WHERE e.TRANSACTIONS = 'NO')";
+pub(crate) const SAFE_UPDATES: &str = "SELECT 1 FROM DUAL WHERE @@sql_safe_updates";
 
 // PostgreSQL.
-
-pub(crate) const UNLOGGED: &str =
-    "SELECT CAST('unlogged' AS text) FROM pg_class WHERE oid = to_regclass(:table) AND relpersistence = 'u'";
 
 /// Selects the server's encoding if it can't store all Unicode text. `SQL_ASCII` passes, because it stores any bytes.
 pub(crate) const NARROW_ENCODING: &str = "SELECT name FROM current_setting('server_encoding') AS name
      WHERE name NOT IN ('UTF8', 'SQL_ASCII')";
 
-/// Selects logins that may change rows of a table, but for which row-level security may hide some rows.
-pub(crate) const ROW_SECURITY: &str = "SELECT quote_ident(r.rolname) AS login, r.rolname = current_user AS is_own, p.has_policy
-      FROM pg_class AS c
-      JOIN pg_roles AS r ON (r.rolcanlogin OR r.rolname = current_user) AND NOT r.rolsuper AND NOT r.rolbypassrls
+/// Returns a row if [`ROW_SECURITY`], which is slow to plan, may find something. `is_own` is false if it can't concern this login.
+pub(crate) const MAY_HAVE_POLICIES: &str = "SELECT relkind = 'v' OR row_security_active(oid) AS is_own
+      FROM pg_class WHERE oid = to_regclass(:table) AND (relkind = 'v' OR relrowsecurity)";
+
+/// Selects this login, and others that may change a table, if row-level security may hide rows from a command that they may run.
+///
+/// `hides_rows` is false if only a `DELETE` can miss rows. `has_policy` is false if no row can be read, or none can be updated.
+///
+/// Behind a view, the policies for its owner apply, who is then the `reader`. Those of a partition don't apply to its parent.
+pub(crate) const ROW_SECURITY: &str = "WITH RECURSIVE behind (oid, reader) AS (
+        SELECT CAST(to_regclass(:table) AS oid), CAST(NULL AS oid)
+        UNION SELECT d.refobjid, CASE WHEN (SELECT CAST(option_value AS boolean) FROM pg_options_to_table(v.reloptions)
+                                             WHERE option_name = 'security_invoker') THEN NULL ELSE v.relowner END
+          FROM behind AS b JOIN pg_class AS v ON v.oid = b.oid AND v.relkind = 'v'
+          JOIN pg_rewrite AS w ON w.ev_class = v.oid AND w.ev_type = '1'
+          JOIN pg_depend AS d ON d.classid = w.tableoid AND d.objid = w.oid AND d.refclassid = v.tableoid AND d.refobjid <> v.oid)
+    SELECT quote_ident(l.rolname) AS login, l.rolname = current_user AS is_own, p.has_policy, p.hides_rows,
+           format('CREATE POLICY %I ON %s TO %I USING (true)', r.rolname || '_sees_' || c.relname, CAST(c.oid AS regclass), r.rolname) AS remedy
+      FROM behind AS b JOIN pg_class AS c ON c.oid = b.oid AND c.relrowsecurity
+      JOIN pg_roles AS l ON l.rolname = current_user
+           OR l.rolcanlogin AND b.reader IS NULL AND has_any_column_privilege(l.oid, c.oid, 'UPDATE')
+      JOIN pg_roles AS r ON r.oid = COALESCE(b.reader, l.oid) AND NOT r.rolsuper AND NOT r.rolbypassrls
      CROSS JOIN LATERAL (
-        SELECT COUNT(*) FILTER (WHERE polpermissive AND polcmd IN ('*', 'r')) > 0
-               AND COUNT(*) FILTER (WHERE polpermissive AND polcmd IN ('*', 'w')) > 0 AS has_policy,
-               COUNT(*) FILTER (WHERE polpermissive AND is_true AND polcmd IN ('*', 'r')) > 0
-               AND COUNT(*) FILTER (WHERE polpermissive AND is_true AND polcmd IN ('*', 'w')) > 0
-               AND COUNT(*) FILTER (WHERE NOT polpermissive AND NOT is_true) = 0 AS shows_all
-          FROM pg_policy, LATERAL (SELECT pg_get_expr(polqual, polrelid) = 'true' AS is_true) AS qual
-         WHERE polrelid = c.oid AND polqual IS NOT NULL AND EXISTS (
-            SELECT 1 FROM unnest(polroles) AS role
-             WHERE CASE WHEN role = 0 THEN TRUE ELSE pg_has_role(r.oid, role, 'USAGE') END)) AS p
-     WHERE c.oid = to_regclass(:table) AND c.relrowsecurity AND NOT p.shows_all
-       AND (c.relforcerowsecurity OR NOT pg_has_role(r.oid, c.relowner, 'USAGE'))
-       AND (r.rolname = current_user OR has_any_column_privilege(r.oid, c.oid, 'UPDATE'))
-     ORDER BY r.rolname <> current_user, r.rolname
+        SELECT bool_and(has_policy OR command = 'd') AS has_policy, bool_or(command <> 'd') AS hides_rows
+          FROM (VALUES ('r', TRUE), ('w', has_any_column_privilege(r.oid, c.oid, 'UPDATE')),
+                       ('d', has_table_privilege(r.oid, c.oid, 'DELETE'))) AS commands (command, is_allowed), LATERAL (
+            SELECT bool_or(polpermissive) IS TRUE AS has_policy,
+                   bool_or(polpermissive AND is_true) AND bool_and(polpermissive OR is_true) AS shows_all
+              FROM pg_policy, LATERAL (SELECT pg_get_expr(polqual, polrelid) = 'true' AS is_true) AS qual
+             WHERE polrelid = c.oid AND polqual IS NOT NULL AND CAST(polcmd AS text) IN ('*', command) AND EXISTS (
+                SELECT 1 FROM unnest(polroles) AS role
+                 WHERE CASE WHEN role = 0 THEN TRUE ELSE pg_has_role(r.oid, role, 'USAGE') END)) AS policies
+         WHERE is_allowed AND shows_all IS NOT TRUE HAVING COUNT(*) > 0) AS p
+     WHERE c.relforcerowsecurity OR NOT pg_has_role(r.oid, c.relowner, 'USAGE')
+     ORDER BY l.rolname <> current_user, NOT p.hides_rows, l.rolname
      LIMIT 5";
 
 /// Returns a row if the outbox table occupies disk space but looks empty to this login, which suggests that row-level
@@ -110,14 +121,19 @@ pub(crate) const NEEDS_OWN_TABLES: &str = r#"SELECT 1
      WHERE to_regclass(quote_ident(current_schema()) || '.' || :table) IS NULL
        AND has_schema_privilege(current_schema(), 'CREATE') AND current_setting('search_path') NOT LIKE '"$user"%'"#;
 
-/// Builds a query that returns a row if events wait in an outbox without a relay.
-pub(crate) fn is_abandoned(outbox: &str, control: &str) -> String {
+/// Builds a query that returns a row if rows that meet a condition wait in an outbox without a relay.
+pub(crate) fn is_abandoned(table: &str, control: &str, condition: &str) -> String {
     let relay = super::control_kind::ControlKind::Relay.as_str();
     format!(
-        "SELECT 1 WHERE EXISTS (SELECT 1 FROM {outbox} WHERE finished_at IS NULL)
-            AND NOT EXISTS (SELECT 1 FROM {control} WHERE kind = '{relay}' AND expires_at > statement_timestamp())"
+        "SELECT 1 WHERE NOT EXISTS (SELECT 1 FROM {control} WHERE kind = '{relay}' AND expires_at > statement_timestamp())
+            AND EXISTS (SELECT 1 FROM {table} WHERE finished_at IS NULL AND ({condition}))"
     )
 }
+
+/// A condition for a waiting row of a hidden outbox, whose relay is missing. That relay may only be restarting along with ours, unless
+/// the row is long overdue, or our own outbox is so new that it has had no relay.
+pub(crate) const IS_NO_RESTART: &str = "available_at < statement_timestamp() - interval '10 minutes'
+    OR NOT EXISTS (SELECT 1 FROM {control} WHERE kind = 'program')";
 
 /// Finds the catalogue of Citus, which every login may read.
 pub(crate) const CITUS: &str = "SELECT 1 AS one WHERE to_regclass('pg_dist_partition') IS NOT NULL";

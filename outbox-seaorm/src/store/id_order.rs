@@ -5,7 +5,7 @@
 //! the session of the last check still exists, and otherwise checks the sequence first.
 
 use crate::{
-    setup::{self, CheckingSession, Impact, SequenceReport},
+    setup::{self, CheckingSession, SequenceReport},
     sql::{
         setup::SESSION_LASTS,
         template::{Param, Params},
@@ -57,7 +57,7 @@ pub(super) async fn check_ids(store: &SeaOrmStore) -> Result<SequenceReport, DbE
     {
         in_doubt_since = None;
     }
-    let are_wrong = ids.problems.iter().any(|problem| problem.impact == Impact::Fatal);
+    let are_wrong = !ids.behind.is_empty();
     *store.ids.0.lock() = LastIdCheck { are_wrong, session: ids.read_by, in_doubt_since };
     Ok(ids)
 }

@@ -7,8 +7,8 @@ use crate::{
         entity::{SavedTable, used_entities},
     },
     sql::{
-        cascades,
-        entity_table::{EntityTable, without_transactions},
+        cascades::{self, Cascade},
+        entity_table::{EntityTable, UNLOGGED, storing_tables, unsafe_tables},
         names::TableNames,
     },
 };
@@ -19,6 +19,10 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
+const CASCADES_FIX: &str = "before you delete a parent, write its children with `delete_with_events` or `update_with_events`. \
+    `cascade_delete` does that only for the relations that the parent's model declares, and clears a nullable key instead of \
+    deleting its row. After that, or if you need no such events, accept this risk";
+
 /// The type-erased registration of an `#[on_save]` entity, for lookup by code that has only an `EntityTrait`
 /// bound.
 #[derive(Debug)]
@@ -26,7 +30,6 @@ pub struct Registered {
     pub(super) entity: fn() -> TypeId,
     pub(super) name: &'static str,
     pub(super) table: fn() -> EntityTable,
-    accepts_cascades: bool,
     pub(super) tables: TableNames,
     /// Builds the events for deleted rows. The argument is a `Vec` of the entity's models.
     pub(super) deleted: fn(&dyn Any) -> Result<Vec<Envelope>, SaveError>,
@@ -40,7 +43,7 @@ inventory::collect!(Registered);
 
 impl Registered {
     /// Creates the registration of the entity `E`.
-    pub const fn of<E: OnSaveEntity>(accepts_cascades: bool) -> Self {
+    pub const fn of<E: OnSaveEntity>() -> Self {
         let deleted = |models: &dyn Any| {
             let models = models.downcast_ref::<Vec<E::Model>>().map_or(&[][..], Vec::as_slice);
             events_of::<E>(&models.iter().map(Change::Deleted).collect::<Vec<_>>())
@@ -49,7 +52,6 @@ impl Registered {
             entity: TypeId::of::<E>,
             name: E::NAME,
             table: EntityTable::of::<E>,
-            accepts_cascades,
             tables: E::TABLES,
             deleted,
             #[cfg(feature = "testing")]
@@ -121,22 +123,26 @@ pub(crate) async fn duplicate_names(
 ///
 /// The foreign keys come from the database, because entities often declare only some.
 pub(crate) async fn table_risks(db: &impl ConnectionTrait) -> Result<Vec<SetupRisk>, DbErr> {
-    let mut risks = Vec::new();
-    let checked = inventory::iter::<Registered>().filter(|entity| !entity.accepts_cascades);
-    let checked: BTreeSet<_> = checked.map(|entity| (entity.table)()).collect();
-    for (table, keys) in cascades::read(db, &checked).await? {
-        let text = format!(
-            "these foreign keys change rows of the `#[on_save]` entity {table} without an event: {}",
-            Vec::from_iter(keys).join(", ")
-        );
-        let fix = "before you delete a parent, write its children with `delete_with_events` or `update_with_events`. \
-                   `cascade_delete` does that only for the relations that the parent's model declares, and clears a nullable key \
-                   instead of deleting its row. After that, or if you need no such events, accept this risk";
-        risks.push(SetupRisk::new("cascades", &table.to_string(), text, fix));
+    let storing = storing_tables(db, saved_tables().map(|saved| saved.table).collect()).await?;
+    let on_save: BTreeSet<_> = inventory::iter::<Registered>().map(|entity| (entity.table)()).collect();
+    let mut checked: BTreeSet<_> = storing.keys().cloned().collect();
+    let mut risks = BTreeSet::new();
+    for (table, kind, fix) in unsafe_tables(db, &checked).await? {
+        let problem = format!("table {table} is {kind}, so a change can be stored without its event");
+        // An application makes a table unlogged if it can do without the rows.
+        for entity in storing[table].iter().filter(|_| kind != UNLOGGED) {
+            risks.insert(SetupRisk::new("table-unsafe", &entity.to_string(), &problem, &fix));
+        }
     }
-    let saved: BTreeSet<_> = saved_tables().map(|saved| saved.table).collect();
-    for (table, problem, fix) in without_transactions(db, &saved).await? {
-        risks.push(SetupRisk::new("table-unsafe", &table.to_string(), problem, fix));
+    checked.retain(|table| !storing[table].is_disjoint(&on_save));
+    for (table, Cascade { columns, description }) in cascades::read(db, &checked).await? {
+        for entity in storing[table].intersection(&on_save) {
+            let subject = format!("{entity}/{}", columns.replace(", ", "-"));
+            let problem = format!(
+                "a foreign key of {table} changes rows of the `#[on_save]` entity {entity} without an event: {description}"
+            );
+            risks.insert(SetupRisk::new("cascades", subject.trim_end_matches('/'), problem, CASCADES_FIX));
+        }
     }
-    Ok(risks)
+    Ok(Vec::from_iter(risks))
 }

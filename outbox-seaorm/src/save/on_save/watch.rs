@@ -105,7 +105,8 @@ impl WriteWatch {
         let mut compare =
             |row: &RowId, known: Option<&Columns>, next: Option<&Columns>, may_be_deleted: bool| {
                 let Some(entity) = now.entities.get(&row.0) else { return };
-                let may_be_deleted = may_be_deleted || self.ignored_deletes.contains(&(entity.table)().name);
+                let may_be_deleted =
+                    may_be_deleted || self.ignored_deletes.contains(&&*(entity.table)().name);
                 let change = match (known, next) {
                     (Some(known), Some(next)) => self.changed_columns(entity, known, next),
                     (None, Some(_)) => Some("inserted".to_owned()),

@@ -149,7 +149,7 @@ fn about_table(backend: DbBackend, table: &EntityTable, postgres: &str, sqlite: 
     let in_schema =
         table.schema.as_ref().map_or_default(|schema| format!(", '{}'", schema.replace('\'', "''")));
     let sql = sqlite.replace("{schema}", &table.prefix(backend)).replace("{in_schema}", &in_schema);
-    Statement::from_sql_and_values(backend, sql, sqlite.matches('?').map(|_| table.name.into()))
+    Statement::from_sql_and_values(backend, sql, sqlite.matches('?').map(|_| (&*table.name).into()))
 }
 
 impl Catalogue {

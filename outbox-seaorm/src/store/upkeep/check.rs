@@ -2,11 +2,11 @@
 
 use crate::{
     migration::{repair, required_columns},
-    setup::{self, Impact, SetupProblem, SetupResult},
+    setup::{self, SetupResult},
     sql::{Fault, fault},
     store::{SeaOrmStore, convert::store_error, id_order::check_ids},
 };
-use outbox_core::{OutboxTools, StoreError, StoreErrorKind, spi::log};
+use outbox_core::{OutboxTools, RiskSeverity, SetupRisk, StoreError, StoreErrorKind, spi::log};
 use sea_orm::{ConnectionTrait, DbErr, Statement};
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -58,60 +58,32 @@ async fn probe_each_table(store: &SeaOrmStore) -> Result<(), StoreError> {
 pub(in crate::store) struct SetupState {
     /// Whether a check has allowed a relay to start. Later checks then skip the slow queries.
     has_passed: AtomicBool,
-    are_warnings_logged: AtomicBool,
-    /// Whether a start checks this store for risks, so that its relays needn't log them.
-    pub(super) is_checked_for_risks: AtomicBool,
     pub(super) is_skipped_check_logged: AtomicBool,
 }
 
+/// Repairs what other tools have done to the tables, and fails if events can't be delivered from them. Milder risks are left to
+/// [`find`](super::risks::find), whose caller knows which are accepted.
 pub(in crate::store) async fn check_setup(store: &SeaOrmStore) -> Result<(), StoreError> {
     let is_first = !store.setup.has_passed.load(Ordering::Relaxed);
-    let problems = problems(store, is_first).await.map_err(|error| store_error("check the setup", error))?;
-    let error = |kind, problem: &SetupProblem| {
-        Err(StoreError::new(
-            kind,
-            problem.to_string().replace("outbox migrate up", &store.command("migrate up")),
-        ))
+    let failed = |error| store_error("check the setup", error);
+    let risks = problems(store, is_first).await.map_err(failed)?;
+    let error = |kind, risk: &SetupRisk| {
+        let text = risk.to_string().replace("outbox migrate up", &store.command("migrate up"));
+        Err(StoreError::new(kind, text))
     };
-    let worst = problems.iter().min_by_key(|problem| problem.impact);
-    if let Some(problem) = worst.filter(|problem| problem.impact == Impact::Fatal) {
-        return error(StoreErrorKind::Setup, problem);
+    if let Some(risk) = risks.iter().find(|risk| risk.severity() == RiskSeverity::Fatal) {
+        return error(StoreErrorKind::Setup, risk);
     }
     if is_first {
-        log_problems(store, &problems);
         crate::store::control::archive::require(store).await?;
     }
     store.setup.has_passed.store(true, Ordering::Relaxed);
-    worst
-        .filter(|problem| problem.impact == Impact::Unhealthy)
-        .map_or(Ok(()), |problem| error(StoreErrorKind::Denied, problem))
-}
-
-/// Runs the setup checks that can't stop a relay, and logs their problems once for each store.
-pub(in crate::store) async fn warn_of_setup(store: &SeaOrmStore) {
-    if store.setup.are_warnings_logged.load(Ordering::Relaxed) {
-        return;
+    for risk in &risks {
+        if setup::hides_all_events(&store.check_target(), risk).await.map_err(failed)? {
+            return error(StoreErrorKind::Denied, risk);
+        }
     }
-    let target = store.check_target();
-    let mut results = vec![setup::encoding(&target).await, setup::search_path(&target).await];
-    if !store.setup.is_checked_for_risks.load(Ordering::Relaxed) {
-        results.extend([setup::unlogged_tables(&target).await, setup::server_kind(&target).await]);
-    }
-    // Claims report a database that can't be reached.
-    if let Ok(problems) = collect_problems(results)
-        && !store.setup.are_warnings_logged.swap(true, Ordering::Relaxed)
-    {
-        log_problems(store, &problems);
-    }
-}
-
-/// Logs the warnings, and the risks of a relay that was assembled without a start.
-fn log_problems(store: &SeaOrmStore, problems: &[SetupProblem]) {
-    let worst =
-        if store.setup.is_checked_for_risks.load(Ordering::Relaxed) { Impact::Warning } else { Impact::Risk };
-    for problem in problems.iter().filter(|problem| problem.impact >= worst) {
-        log!(warn, code = problem.code, "{problem}");
-    }
+    Ok(())
 }
 
 async fn problems(store: &SeaOrmStore, is_first: bool) -> SetupResult {
@@ -134,19 +106,10 @@ async fn problems(store: &SeaOrmStore, is_first: bool) -> SetupResult {
     if !has_all_rows {
         results.push(setup::lanes(&target).await);
     }
-    results.push(ids.map(|ids| ids.problems));
+    results.push(ids.map(|ids| ids.behind));
     if is_first {
-        results.extend([
-            setup::unique_index(&target).await,
-            setup::other_engines(&target).await,
-            setup::citus(&target).await,
-        ]);
+        results.push(setup::unique_index(&target).await);
     }
-    collect_problems(results)
-}
-
-/// Merges the problems that several checks have found. Skips failed checks, unless the database is unreachable.
-fn collect_problems(results: Vec<SetupResult>) -> SetupResult {
     let mut problems = Vec::new();
     for result in results {
         match result {

@@ -4,7 +4,7 @@ use super::pool_check::check_own_pools;
 use crate::{
     migration::repair,
     save::on_save::{duplicate_names, table_risks},
-    setup::{self, Impact, Sequence, SetupProblem, SetupResult},
+    setup::{self, Check, SetupResult},
     sql::{Fault, fault},
     store::{SeaOrmStore, convert::store_error},
 };
@@ -27,43 +27,24 @@ pub(in crate::store) async fn find(
         let names = unless_skipped(store, duplicate_names(&store.db, store.names.names()).await)?;
         return Ok([names, unless_skipped(store, table_risks(&store.db).await)?].concat());
     };
-    store.setup.is_checked_for_risks.store(true, Relaxed);
     check_own_pools(store).await;
-    let target = store.check_target();
-    let mut problems = unless_skipped(store, setup::server_kind(&target).await)?;
-    problems.extend(unless_skipped(store, setup::citus(&target).await)?);
-    problems.extend(unless_skipped(store, setup::storage(&target).await)?);
-    problems.extend(unless_skipped(store, setup::search_path(&target).await)?);
-    problems.extend(unless_skipped(store, caches(store, repairs).await)?);
-    problems.extend(setup::temporary_folder(store.connection()).await.unwrap_or_default());
-    if delivers {
-        problems.extend(unless_skipped(store, setup::row_security(&target, false).await)?);
+    let mut risks = setup::temporary_folder(store.connection()).await.unwrap_or_default();
+    for (check, _) in setup::checks(store.dialect.backend) {
+        if delivers || check.concerns_saves() {
+            risks.extend(unless_skipped(store, run(store, check, repairs).await)?);
+        }
     }
-    Ok(problems.iter().filter_map(as_risk).collect())
+    Ok(risks)
 }
 
-fn as_risk(problem: &SetupProblem) -> Option<SetupRisk> {
-    let risk = SetupRisk::new(
-        problem.code,
-        &problem.subject,
-        format!("{}, so {}", problem.what, problem.why),
-        &problem.fix,
-    );
-    match problem.impact {
-        Impact::Fatal => Some(risk.fatal()),
-        Impact::Unhealthy | Impact::Risk => Some(risk),
-        Impact::Warning => Some(risk.warning()),
-    }
-}
-
-async fn caches(store: &SeaOrmStore, repairs: bool) -> SetupResult {
+async fn run(store: &SeaOrmStore, check: Check, repairs: bool) -> SetupResult {
     let target = store.check_target();
-    let mut cached = setup::cached_sequences(&target).await?;
-    if repairs && cached.iter().any(Sequence::has_repairable_cache) {
-        Box::pin(repair(store.connection(), &store.db, target.tables)).await?;
-        cached = setup::cached_sequences(&target).await?;
+    let found = check.run(&target, false).await?;
+    if found.is_empty() || !repairs || check != Check::SequenceCaches {
+        return Ok(found);
     }
-    Ok(cached.iter().filter_map(|sequence| sequence.cache_problem(&target)).collect())
+    Box::pin(repair(store.connection(), &store.db, target.tables)).await?;
+    check.run(&target, false).await
 }
 
 /// Passes on what a check has found, or an error after which it is repeated. A check that can never work is logged once, and finds

@@ -42,7 +42,7 @@ pub struct Finding {
     /// What was found, and where.
     pub what: String,
     /// The consequence or likely cause of the problem.
-    pub why: &'static str,
+    pub why: String,
     /// The event, rows or pause that the problem concerns, for building a link or a button.
     pub subject: Subject,
     /// How to fix the problem: a single command, or a text with commands in backticks. Commands start with `outbox` or
@@ -84,12 +84,12 @@ impl From<EventName> for Subject {
 
 impl Finding {
     /// Creates a finding of severity error. For stores.
-    pub fn error(code: &'static str, what: String, why: &'static str, fix: String) -> Self {
-        Self { severity: Severity::Error, code, what, why, subject: Subject::default(), fix }
+    pub fn error(code: &'static str, what: String, why: &str, fix: String) -> Self {
+        Self { severity: Severity::Error, code, what, why: why.to_owned(), subject: Subject::default(), fix }
     }
 
     /// Creates a finding of severity warning. For stores.
-    pub fn warning(code: &'static str, what: String, why: &'static str, fix: String) -> Self {
+    pub fn warning(code: &'static str, what: String, why: &str, fix: String) -> Self {
         Self { severity: Severity::Warning, ..Self::error(code, what, why, fix) }
     }
 
