@@ -122,8 +122,13 @@ fn short_lease() -> RelayConfig {
 }
 
 fn accepting(db: &DatabaseConnection) -> Relay<SeaOrmStore> {
+    accepting_despite(db, "")
+}
+
+/// The same, with risks that it accepts.
+fn accepting_despite(db: &DatabaseConnection, risks: &str) -> Relay<SeaOrmStore> {
     let accept = |_: OrderPlaced| async { Ok::<(), HandlerError>(()) };
-    let router = Router::builder().on("tests.accept", accept).build().unwrap();
+    let router = Router::builder().accept_risk(risks).on("tests.accept", accept).build().unwrap();
     Relay::new(SeaOrmStore::new(db.clone()), router).with_config(fast())
 }
 

@@ -28,7 +28,7 @@ for_each_database! {
     the_table_behind_a_view_of_the_outbox_is_checked on [postgres],
 }
 
-pub(super) fn worker() -> StartOptions {
+fn worker() -> StartOptions {
     let accept = |_: OrderPlaced| async { Ok::<(), HandlerError>(()) };
     StartOptions::new().router(|router| router.discover_only([]).on("tests.accept", accept))
 }

@@ -1,6 +1,6 @@
 use super::{
-    accepting, booked, booking, claim_ordered, execute, findings, keyed, mixed, refusal,
-    risks::{producer, risks, worker},
+    accepting, accepting_despite, booked, booking, claim_ordered, execute, findings, keyed, mixed, refusal,
+    risks::{producer, risks},
     texts, until_unfinished,
 };
 use outbox_core::{
@@ -125,7 +125,9 @@ async fn tables_without_transactions_or_a_log_are_reported(database: &TestDataba
     let db = &database.db;
     let change = if database.backend == Backend::MySql { "ENGINE = MyISAM" } else { "SET UNLOGGED" };
     execute(db, &format!("ALTER TABLE outbox_lanes {change}")).await;
-    assert_eq!(risks(worker(), db).await, ["table-unsafe:outbox_lanes"]);
+    assert!(refusal(db).await.contains("table-unsafe:outbox_lanes"));
+    let accepted = accepting_despite(db, "table-unsafe:outbox_lanes").pass().await;
+    assert_eq!(accepted.is_err(), database.backend == Backend::MySql);
     let fix = findings(db, "table-unsafe").await.remove(0).fix;
     execute(db, outbox_core::spi::code_parts(&fix)[1].0).await;
     assert_eq!(findings(db, "table-unsafe").await, []);
@@ -292,7 +294,7 @@ async fn servers_that_lock_differently_are_a_risk() {
         let found = findings(&db, "server-untested").await;
         assert!(found[0].what.ends_with(name) && found[0].why.contains("order of a key"), "{found:?}");
         assert_eq!(risks(producer(), &db).await, [format!("server-untested:{}", name.to_lowercase())]);
-        assert_eq!(risks(worker().accept_risk("server-untested:*"), &db).await, [""; 0]);
+        accepting_despite(&db, "server-untested:*").pass().await.unwrap();
         db.close().await.unwrap();
     }
     database.drop().await;
@@ -312,8 +314,7 @@ async fn a_cluster_with_several_writers_is_a_risk() {
     assert!(["server-untested:galera", "server-untested:group-replication"].contains(&&*found), "{found}");
     assert_eq!(risks(producer().accept_risk(&found), &db).await, [""; 0]);
     append(&db, &mixed(0..4)).await;
-    worker().accept_risk(found).test_relay(&db).await.unwrap().drain().await;
-    until_unfinished(&db, 0).await;
+    assert_eq!(accepting_despite(&db, &found).pass().await.unwrap().dispatched, 4);
 }
 
 /// The tests have no Citus, so a table imitates its catalogue.
@@ -326,10 +327,14 @@ async fn distributed_tables_are_a_risk_and_a_distributed_outbox_is_refused() {
     assert_eq!(findings(db, "citus").await, []);
     execute(db, "INSERT INTO pg_dist_partition VALUES ('orders', 'h')").await;
     assert_eq!(risks(producer(), db).await, ["citus:database"]);
-    let accepted = || worker().accept_risk("citus:*").accept_risk("citus-table:*");
-    assert_eq!(risks(accepted(), db).await, [""; 0]);
+    assert!(refusal(db).await.contains(&findings(db, "citus").await[0].why));
+    let pass = async || accepting_despite(db, "citus:*,citus-table:*").pass().await;
+    pass().await.unwrap();
     execute(db, "INSERT INTO pg_dist_partition VALUES ('outbox_keys', 'n')").await;
-    assert_eq!(risks(accepted(), db).await, ["citus-table:outbox_keys"]);
-    assert!(findings(db, "citus-table").await[0].what.contains("outbox_keys"));
+    let error = pass().await.unwrap_err().to_string();
+    assert!(
+        error.contains("outbox_keys") && error.contains(&findings(db, "citus-table").await[0].what),
+        "{error}"
+    );
     database.drop().await;
 }

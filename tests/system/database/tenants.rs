@@ -1,4 +1,4 @@
-use super::{accepting, execute, findings, mixed, refusal, until_unfinished};
+use super::{accepting, accepting_despite, execute, findings, mixed, refusal, until_unfinished};
 use outbox_core::HealthStatus;
 use outbox_seaorm::{doctor::Severity, migrate};
 use outbox_tests::{
@@ -27,7 +27,8 @@ async fn a_tenant_gets_its_own_tables_although_a_later_schema_has_an_outbox() {
     let tenant = with_path(&database, "Tenant a,public").await;
     migrate(&tenant).await.unwrap();
     append(&tenant, &mixed(4..6)).await;
-    assert_eq!(accepting(&tenant).pass().await.unwrap().dispatched, 2);
+    assert!(refusal(&tenant).await.contains("outbox-hidden:public"));
+    assert_eq!(accepting_despite(&tenant, "outbox-hidden:public").pass().await.unwrap().dispatched, 2);
     assert_eq!(database.count("public.outbox WHERE status = 'pending'").await, 4);
     assert_eq!(findings(&tenant, "outbox-shared").await, []);
     assert_eq!(findings(&tenant, "outbox-hidden").await.len(), 1);
@@ -69,7 +70,8 @@ async fn rows_that_a_policy_hides_from_the_relay_are_reported() {
         "CREATE POLICY tenant ON outbox USING (headers ->> 'tenant' = current_setting('app.tenant', true))",
     )
     .await;
-    let relay = accepting(&db);
+    assert!(refusal(&db).await.contains("row-security:outbox"));
+    let relay = accepting_despite(&db, "row-security:outbox");
     let (health, running) = (relay.health(), Running::start(relay));
     until("it runs", async || health.status() != HealthStatus::Stopped).await;
     assert!(
