@@ -31,7 +31,8 @@ macro_rules! __outbox_event_attributes {
 
 The derive reports all mistakes at once, each at the word that is wrong: names that don't follow the rules, missing,
 unknown or repeated attributes, generics and unions, two events with one name and version, an `upcast_from` that isn't
-an older version or can't be converted, and serde attributes that the payload schema can't describe.
+an older version or can't be converted, serde attributes that the payload schema can't describe, and an
+`Option<Option<T>>` without serde's `with` or `deserialize_with`, whose `Some(None)` handlers would get as `None`.
 "#
     };
 }

@@ -2,14 +2,9 @@
 
 use super::{
     DecodeError, EventError, EventName, MAX_PAYLOAD_BYTES, MAX_PAYLOAD_DEPTH, MessageId, OutboxEvent,
-    depth::depth, finite::is_finite, round_trip,
+    PayloadSchemas, depth::depth, nulls::count_null_somes, round_trip,
 };
-use serde_json::error::Category;
-
-/// It doesn't name the field, because the key of a map is part of the payload.
-const LOST_FIELD: &str = "a field that has a value is missing when the JSON is read back, so handlers would get another value. Usually \
-    an earlier variant of an `untagged` enum matches too: give the enum a `tag`, or put the variant with more fields first. If \
-    handlers don't need the field, add `accept_lost_fields` to `#[outbox(…)]`";
+use serde_json::{Value, error::Category};
 
 /// Writes the payload of an event.
 ///
@@ -22,12 +17,12 @@ pub(crate) fn encode<E: OutboxEvent>(event: &E, message_id: MessageId) -> Result
     let codec = Codec {
         accepts_lost_fields: E::ACCEPTS_LOST_FIELDS,
         write: &|| serde_json::to_string(event),
-        is_finite: &|| is_finite(event),
-        read: &|payload| {
-            let read = E::decode(E::EVENT_VERSION, payload)?;
-            round_trip::check(&E::NAME, payload, &|| serde_json::to_string(&read));
+        count_null_somes: &|payload| count_null_somes(payload, event),
+        read: &|payload, somes| {
+            round_trip::check(&E::NAME, payload, somes, &E::decode(E::EVENT_VERSION, payload)?);
             Ok(())
         },
+        schemas: PayloadSchemas::of::<E>,
     };
     codec.encode(E::NAME, message_id)
 }
@@ -36,8 +31,9 @@ pub(crate) fn encode<E: OutboxEvent>(event: &E, message_id: MessageId) -> Result
 struct Codec<'a> {
     accepts_lost_fields: bool,
     write: &'a dyn Fn() -> serde_json::Result<String>,
-    is_finite: &'a dyn Fn() -> bool,
-    read: &'a dyn Fn(&str) -> Result<(), DecodeError>,
+    count_null_somes: &'a dyn Fn(&str) -> Option<usize>,
+    read: &'a dyn Fn(&str, usize) -> Result<(), DecodeError>,
+    schemas: fn() -> PayloadSchemas,
 }
 
 impl Codec<'_> {
@@ -65,21 +61,29 @@ impl Codec<'_> {
         if bytes > limit {
             return Err(EventError::PayloadTooLarge { event, message_id, bytes, limit });
         }
-        // `serde_json` writes NaN and infinities as `null`, so other payloads need no search.
-        if payload.contains("null") && !(self.is_finite)() {
+        let Some(somes) = (self.count_null_somes)(&payload) else {
             let reason = "a floating-point number is NaN or infinite, which JSON cannot express".to_owned();
             return Err(EventError::Encode { event, message_id, reason });
-        }
-        match (self.read)(&payload) {
-            Ok(()) if watch.has_lost_member() => {
-                Err(EventError::Encode { event, message_id, reason: LOST_FIELD.to_owned() })
-            }
-            Ok(()) => Ok(payload),
-            Err(error) => {
-                Err(EventError::Encode { event, message_id, reason: why_unreadable(&payload, &error) })
-            }
-        }
+        };
+        let reason = match ((self.read)(&payload, somes), watch.lost_member()) {
+            (Ok(()), None) => return Ok(payload),
+            (Ok(()), Some(path)) => why_lost(&path, &(self.schemas)().written.as_value().to_string()),
+            (Err(error), _) => why_unreadable(&payload, &error),
+        };
+        Err(EventError::Encode { event, message_id, reason })
     }
+}
+
+/// Shows only the names that the schema has, because the key of a map is part of the payload.
+fn why_lost(path: &[String], schema: &str) -> String {
+    let is_field = |name: &str| schema.contains(&format!("{}:", Value::from(name)));
+    let names: Vec<_> = path.iter().map(|name| if is_field(name) { name.as_str() } else { "*" }).collect();
+    format!(
+        "the field `{}` has a value, but is missing when the JSON is read back, so handlers would get another value. Usually \
+         an earlier variant of an `untagged` enum matches too: give the enum a `tag`, or put the variant with more fields first. If \
+         handlers don't need the field, add `accept_lost_fields` to `#[outbox(…)]`",
+        names.join(".")
+    )
 }
 
 fn why_unreadable(payload: &str, error: &DecodeError) -> String {

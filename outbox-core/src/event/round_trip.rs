@@ -1,26 +1,36 @@
 //! Finds payloads that `Deserialize` reads back as a different value, as with an `untagged` enum whose earlier variant matches.
 //!
-//! A lost member fails the save, in every build. Other differences can be intended, such as a normalised text, so only debug
-//! builds and the test kit report them, with a warning.
+//! A lost member fails the save, and a `Some(None)` that becomes `None` causes a warning, in every build. Other differences can
+//! be intended, such as a normalised text, so only debug builds and the test kit report them, with a warning.
 
+use super::nulls::count_null_somes;
 use crate::panics::catch_panic;
 use parking_lot::{Mutex, MutexGuard};
+use serde::Serialize;
 use serde_json::Value;
-use std::{cell::Cell, collections::BTreeMap, fmt::Display};
+use std::{cell::RefCell, collections::BTreeMap, fmt::Display};
+
+const CHANGES: &str = "changes when it is read back from JSON, so handlers receive a different value than the one that was \
+    raised. Check its `skip_deserializing`, `rename` and conversions, and the order of the variants of an `untagged` enum";
+
+const MIXES_NULLS: &str = "has `Some(None)` or a similar value that JSON can't tell from `None`, so handlers receive a different \
+    value than the one that was raised. Give that field `#[serde(default, skip_serializing_if = \"Option::is_none\", with = \
+    \"serde_with::rust::double_option\")]`, or use an enum";
 
 const WARNS: bool = cfg!(any(debug_assertions, feature = "testing"));
 
 thread_local! {
     /// The state of the event that this thread is writing. A sealed value is checked inside serde, which passes no context.
-    static WRITING: Cell<Writing> = const { Cell::new(Writing::Unwatched) };
+    static WRITING: RefCell<Writing> = const { RefCell::new(Writing::Unwatched) };
 }
 
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, PartialEq)]
 enum Writing {
     /// No event is being written, or the event accepts lost members.
     Unwatched,
     Whole,
-    HasLostMember,
+    /// The names on the path of the member. Those of a sealed value begin at that value.
+    HasLostMember(Vec<String>),
 }
 
 /// Watches the [checks](check) of one event on this thread, until it is dropped.
@@ -33,16 +43,16 @@ impl Watch {
         Self { outer: WRITING.replace(if accepts_loss { Writing::Unwatched } else { Writing::Whole }) }
     }
 
-    /// Whether the event, or a sealed value in it, has lost a member.
+    /// Returns the path of a member that the event, or a sealed value in it, has lost.
     #[expect(clippy::unused_self, reason = "the result holds only while the watch exists")]
-    pub(super) fn has_lost_member(&self) -> bool {
-        WRITING.get() == Writing::HasLostMember
+    pub(super) fn lost_member(&self) -> Option<Vec<String>> {
+        if let Writing::HasLostMember(path) = WRITING.with_borrow(Writing::clone) { Some(path) } else { None }
     }
 }
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        WRITING.set(self.outer);
+        WRITING.set(self.outer.clone());
     }
 }
 
@@ -58,10 +68,24 @@ pub(crate) fn round_trip_warning(event: &super::EventName) -> Option<String> {
     warnings().get(&event.to_string()).cloned()
 }
 
-/// Compares `json` with the value that was read back from it, which `rewrite` serialises. Reports a lost member to the
-/// [`Watch`], and logs a warning for another difference, once for each `name`.
-pub(super) fn check(name: &dyn Display, json: &str, rewrite: &dyn Fn() -> serde_json::Result<String>) {
-    let is_watched = WRITING.get() != Writing::Unwatched;
+/// Compares `json` with the value that was read back from it. Reports a lost member to the [`Watch`], and logs a warning for
+/// another difference, once for each `name`. `somes` is the result of [`count_null_somes`] for the written value.
+pub(super) fn check(name: &dyn Display, json: &str, somes: usize, read: &impl Serialize) {
+    compare(name, json, &|| count_null_somes(json, read) == Some(somes), &|| serde_json::to_string(read));
+}
+
+/// The part of [`check`] that is compiled only once.
+fn compare(
+    name: &dyn Display,
+    json: &str,
+    keeps_somes: &dyn Fn() -> bool,
+    rewrite: &dyn Fn() -> serde_json::Result<String>,
+) {
+    let mixes_nulls = matches!(catch_panic(keeps_somes), Ok(false));
+    if mixes_nulls {
+        warn(name, MIXES_NULLS);
+    }
+    let is_watched = WRITING.with_borrow(|writing| *writing != Writing::Unwatched);
     if !is_watched && !WARNS {
         return;
     }
@@ -72,34 +96,31 @@ pub(super) fn check(name: &dyn Display, json: &str, rewrite: &dyn Fn() -> serde_
     let (Ok(written), Ok(read)) = (serde_json::from_str(json), serde_json::from_str(&rewritten)) else {
         return;
     };
-    if lacks_member(&written, &read) {
+    if let Some(path) = lost_member(&written, &read) {
         if is_watched {
-            WRITING.set(Writing::HasLostMember);
+            WRITING.set(Writing::HasLostMember(path));
         }
-    } else if WARNS && canonical(&written) != canonical(&read) {
-        warn(name);
+    } else if WARNS && !mixes_nulls && canonical(&written) != canonical(&read) {
+        warn(name, CHANGES);
     }
 }
 
-fn warn(name: &dyn Display) {
-    let warning = format!(
-        "{name} changes when it is read back from JSON, so handlers receive a different value than the one that was raised. Check its \
-         `skip_deserializing`, `rename` and conversions, and the order of the variants of an `untagged` enum"
-    );
+fn warn(name: &dyn Display, problem: &str) {
+    let warning = format!("{name} {problem}");
     let is_new = warnings().insert(name.to_string(), warning.clone()).is_none();
     if is_new {
         tracing::warn!("{warning}");
     }
 }
 
-/// Whether a member that has a value in `written` is missing in `read`.
+/// Returns the path of a member that has a value in `written` and is missing in `read`.
 ///
 /// It counts the members at each path without the indexes of arrays, because sets serialise in arbitrary order.
-fn lacks_member(written: &Value, read: &Value) -> bool {
+fn lost_member(written: &Value, read: &Value) -> Option<Vec<String>> {
     let kept = member_counts(read, |_| true);
-    member_counts(written, |member| !member.is_null())
-        .iter()
-        .any(|(path, count)| kept.get(path).unwrap_or(&0) < count)
+    let counts = member_counts(written, |member| !member.is_null());
+    let (path, _) = counts.into_iter().find(|(path, count)| kept.get(path).unwrap_or(&0) < count)?;
+    Some(path.into_iter().map(str::to_owned).collect())
 }
 
 /// Counts the members that meet a condition, by the names on their path.
@@ -140,7 +161,7 @@ fn canonical(value: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{canonical, lacks_member};
+    use super::{canonical, lost_member};
     use serde_json::json;
 
     fn is_equivalent(first: &str, second: &str) -> bool {
@@ -155,14 +176,14 @@ mod tests {
             json!({ "a": [{ "b": 1 }, { "b": 0 }, { "c": "" }] }),
             json!({ "a": [{ "b": 5, "new": 1 }, { "c": "x" }, { "b": 1 }], "d": 1 }),
         ] {
-            assert!(!lacks_member(&written, &kept), "{kept}");
+            assert!(lost_member(&written, &kept).is_none(), "{kept}");
         }
         for lost in [
             json!({ "a": [{ "b": 0 }, { "c": "" }, {}] }),
             json!({ "a": [{ "b": 0 }, { "b": 1 }], "c": "" }),
             json!("a"),
         ] {
-            assert!(lacks_member(&written, &lost), "{lost}");
+            assert!(lost_member(&written, &lost).is_some(), "{lost}");
         }
     }
 

@@ -38,7 +38,7 @@ pub(super) fn check<'a>(
     krate: &Path,
 ) -> Option<Event<'a>> {
     check_type(cx, input);
-    let sensitive = fields::check(cx, &input.data);
+    let sensitive = fields::check(cx, input);
     check_required(cx, input, &attrs);
     check_aliases(cx, &attrs);
     let on_dead = attrs.on_dead.into_value();

@@ -1,6 +1,6 @@
 //! Attributes of fields and variants.
 
-use syn::{Attribute, Data, Fields, Path, Type};
+use syn::{Attribute, Data, DeriveInput, Fields, GenericArgument, Path, PathArguments, Type};
 
 use crate::internals::attribute::AttributeSpec;
 use crate::internals::ctxt::Ctxt;
@@ -9,20 +9,35 @@ use crate::internals::symbol::{
     DESERIALIZE_WITH, OUTBOX, SCHEMA_WITH, SCHEMARS, SENSITIVE, SERDE, SERIALIZE_WITH, SKIP_DESERIALIZING,
     SKIP_SERIALIZING, Symbol, WITH,
 };
+use crate::internals::types::path_of;
 
 const ATTRIBUTE: AttributeSpec = AttributeSpec { name: OUTBOX, keys: &[SENSITIVE] };
 
+/// The settings of serde with which a field, a variant or a type isn't read by its derived code.
+const NOT_DERIVED: [Symbol; 6] =
+    [WITH, DESERIALIZE_WITH, SKIP_DESERIALIZING, Symbol("skip"), Symbol("from"), Symbol("try_from")];
+
+const NESTED_OPTION: &str = "`Some(None)` is stored as `null`, so handlers would get `None`; add `#[serde(default, \
+    skip_serializing_if = \"Option::is_none\", with = \"serde_with::rust::double_option\")]` and `#[schemars(with = \
+    \"Option<...>\")]`, or use an enum";
+
 /// Checks every field and variant, and returns the types of the sensitive fields.
-pub(super) fn check<'a>(cx: &Ctxt, data: &'a Data) -> Vec<&'a Type> {
+pub(super) fn check<'a>(cx: &Ctxt, input: &'a DeriveInput) -> Vec<&'a Type> {
     let mut sensitive = Vec::new();
-    let mut check_fields = |fields: &'a Fields| {
+    let mut check_fields = |fields: &'a Fields, variant: &[Attribute]| {
         for field in fields {
             sensitive.extend(is_sensitive(cx, &field.attrs).then_some(&field.ty));
             check_serde_functions(cx, &field.attrs);
+            let is_derived = |attributes| find_setting(attributes, SERDE, &NOT_DERIVED).is_none();
+            if option_content(&field.ty).and_then(option_content).is_some()
+                && [&input.attrs[..], variant, &field.attrs[..]].into_iter().all(is_derived)
+            {
+                cx.error(&field.ty, NESTED_OPTION);
+            }
         }
     };
-    match data {
-        Data::Struct(data) => check_fields(&data.fields),
+    match &input.data {
+        Data::Struct(data) => check_fields(&data.fields, &[]),
         Data::Enum(data) => {
             for variant in &data.variants {
                 for attribute in variant.attrs.iter().filter(|attribute| *attribute.path() == OUTBOX) {
@@ -31,12 +46,23 @@ pub(super) fn check<'a>(cx: &Ctxt, data: &'a Data) -> Vec<&'a Type> {
                     cx.error(attribute.path(), message);
                 }
                 check_serde_functions(cx, &variant.attrs);
-                check_fields(&variant.fields);
+                check_fields(&variant.fields, &variant.attrs);
             }
         }
         Data::Union(_) => {}
     }
     sensitive
+}
+
+/// Returns the `T` of an `Option<T>`, also behind a pointer, which JSON doesn't show.
+fn option_content(ty: &Type) -> Option<&Type> {
+    let last = path_of(ty)?.segments.last()?;
+    let PathArguments::AngleBracketed(arguments) = &last.arguments else { return None };
+    match (last.ident.to_string().as_str(), arguments.args.first()?) {
+        ("Option", GenericArgument::Type(content)) => Some(content),
+        ("Box" | "Arc", GenericArgument::Type(content)) => option_content(content),
+        _ => None,
+    }
 }
 
 /// Finds fields that are serialized but not deserialized, and returns their `skip_deserializing` settings. Handlers get

@@ -4,10 +4,17 @@ use outbox_core::{
     sensitive::{KeyRing, Sealed, SealingKey, with_keys},
     testing::{MemoryBroker, MemoryStore, TestRelay},
 };
-use outbox_tests::events::{CustomerMoved, OrderPlaced};
+use outbox_tests::{
+    events::{CustomerMoved, OrderPlaced},
+    log::logged,
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::{collections::HashSet, time::Duration};
+use std::{
+    collections::{HashMap, HashSet},
+    time::Duration,
+};
+use tracing::Level;
 
 #[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
 #[outbox(name = "warnings.product-added", version = 1)]
@@ -149,6 +156,12 @@ struct SealedParty(Sealed<Vec<Party>>);
 #[outbox(name = "warnings.party-listed", version = 1, accept_lost_fields)]
 struct Listed(Party, Sealed<Party>);
 
+#[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
+#[outbox(name = "warnings.parties-registered", version = 1)]
+struct Registered {
+    parties: HashMap<String, Party>,
+}
+
 fn person() -> Party {
     Party::Person { name: "secret".into() }
 }
@@ -162,8 +175,14 @@ fn an_event_that_loses_a_field_when_it_is_read_back_is_refused_unless_it_accepts
     with_keys(KeyRing::new(SealingKey::new("2027", &[7; 32])), || {
         let billed = |party| Envelope::new(&Billed { party, items: (0..50).collect() });
         let sealed = |parties| Envelope::new(&SealedParty(Sealed::new(parties)));
-        for refused in [billed(company()), sealed(vec![person(), company()])] {
+        let by_name = Envelope::new(&Registered { parties: [("secret".into(), company())].into() });
+        for (refused, field) in [
+            (billed(company()), "`party.tax_id`"),
+            (sealed(vec![person(), company()]), "`tax_id`"),
+            (by_name, "`parties.*.tax_id`"),
+        ] {
             let error = refused.unwrap_err().to_string();
+            assert!(error.contains(field), "{error}");
             assert!(error.contains("`accept_lost_fields`") && !error.contains("secret"), "{error}");
         }
         billed(person()).unwrap();
@@ -196,4 +215,44 @@ async fn a_payload_that_is_read_back_with_another_value_is_stored_and_reported()
     assert_eq!((drained.report.dispatched, drained.warnings.len()), (1, 1));
     let warning = &drained.warnings[0];
     assert!(warning.contains("warnings.tag-added.v1") && !warning.contains("ecret"), "{warning}");
+}
+
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[expect(clippy::option_option, reason = "the subject of the test")]
+struct Patch {
+    plain: Option<Option<u8>>,
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "present")]
+    #[schemars(with = "Option<u8>")]
+    kept: Option<Option<u8>>,
+    list: Option<Vec<Option<u8>>>,
+}
+
+fn present<'de, D: serde::Deserializer<'de>, T: Deserialize<'de>>(json: D) -> Result<Option<T>, D::Error> {
+    T::deserialize(json).map(Some)
+}
+
+#[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
+#[outbox(name = "warnings.party-patched", version = 1)]
+struct Patched(Vec<Patch>);
+
+#[derive(Debug, Serialize, Deserialize, JsonSchema, OutboxEvent)]
+#[outbox(name = "warnings.secret-patched", version = 1)]
+struct SealedPatch(Sealed<Patch>);
+
+#[outbox_tests::test]
+fn a_nested_some_none_that_is_read_back_as_none_is_reported_once() {
+    let kept = || Patch { kept: Some(None), list: Some(vec![None]), ..Patch::default() };
+    let lost = || Patch { plain: Some(None), ..kept() };
+    let log = |patches| logged(Level::WARN, || drop(Envelope::new(&Patched(patches)).unwrap()));
+    assert_eq!(log(vec![Patch::default(), kept(), Patch { plain: Some(Some(1)), ..kept() }]), "");
+    let warning = log(vec![kept(), lost()]);
+    assert!(warning.contains("warnings.party-patched.v1") && warning.contains("`Some(None)`"), "{warning}");
+    assert_eq!(log(vec![lost()]), "");
+
+    with_keys(KeyRing::new(SealingKey::new("2027", &[7; 32])), || {
+        let log =
+            |patch| logged(Level::WARN, || drop(Envelope::new(&SealedPatch(Sealed::new(patch))).unwrap()));
+        assert_eq!(log(kept()), "");
+        assert!(log(lost()).contains("Patch has `Some(None)`"));
+    });
 }

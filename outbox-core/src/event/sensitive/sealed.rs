@@ -2,7 +2,7 @@
 
 use super::keys::{KeyError, SealingKey, source};
 use crate::{
-    event::{finite::is_finite, round_trip},
+    event::{nulls::count_null_somes, round_trip},
     mask::{Opened, masked_message},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -218,11 +218,9 @@ impl Ciphertext {
         let key = key.map_or_else(current_key, find_key)?;
         let json = serde_json::to_string(value).map_err(|_| SealError::Unwritable)?;
         // Like payloads, encrypted values must be readable. `serde_json` writes NaN as `null`.
-        if json.contains("null") && !is_finite(value) {
-            return Err(SealError::Unwritable);
-        }
+        let somes = count_null_somes(&json, value).ok_or(SealError::Unwritable)?;
         let read: T = serde_json::from_str(&json).map_err(|_| SealError::Unwritable)?;
-        round_trip::check(&std::any::type_name::<T>(), &json, &|| serde_json::to_string(&read));
+        round_trip::check(&std::any::type_name::<T>(), &json, somes, &read);
         let nonce = XNonce::generate();
         let associated = associated_data(key.id());
         let payload = Payload { msg: json.as_bytes(), aad: associated.as_bytes() };

@@ -1,11 +1,17 @@
-//! Finds NaN and infinities, which `serde_json` silently writes as `null`.
+//! Finds the values that `serde_json` silently writes as `null`: NaN, infinities and `Some(None)`.
 
 use serde::ser::{self, Serialize};
-use std::fmt::{self, Display};
+use std::{
+    cell::Cell,
+    fmt::{self, Display},
+};
 
-/// Whether every floating-point number in a value can be written as JSON.
-pub(crate) fn is_finite(value: &impl Serialize) -> bool {
-    value.serialize(Walker) != Err(WalkError::NotFinite)
+/// Counts each `Some` in a value that is written as `null`, like `None`. Returns `None` if a floating-point number can't be
+/// written as JSON. `json` is the value's text.
+pub(crate) fn count_null_somes(json: &str, value: &impl Serialize) -> Option<usize> {
+    let count = Cell::new(0);
+    let walker = Walker { count: &count, is_in_some: false };
+    (!json.contains("null") || value.serialize(walker) != Err(WalkError::NotFinite)).then(|| count.get())
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,19 +36,31 @@ impl ser::Error for WalkError {
 }
 
 #[derive(Clone, Copy)]
-struct Walker;
+struct Walker<'a> {
+    count: &'a Cell<usize>,
+    /// Whether the JSON of the value is also that of a `Some` around it.
+    is_in_some: bool,
+}
 
 type WalkResult = Result<(), WalkError>;
 
 macro_rules! skip_scalars {
-    ($($method:ident: $type:ty),+ $(,)?) => { $(
-        fn $method(self, _: $type) -> WalkResult {
+    ($($method:ident($($type:ty),+)),+ $(,)?) => { $(
+        fn $method(self, $(_: $type),+) -> WalkResult {
             Ok(())
         }
     )+ };
 }
 
-impl ser::Serializer for Walker {
+macro_rules! enter_compounds {
+    ($($method:ident($($type:ty),+)),+ $(,)?) => { $(
+        fn $method(self, $(_: $type),+) -> Result<Self, WalkError> {
+            Ok(Self { is_in_some: false, ..self })
+        }
+    )+ };
+}
+
+impl ser::Serializer for Walker<'_> {
     type Ok = ();
     type Error = WalkError;
     type SerializeSeq = Self;
@@ -54,10 +72,17 @@ impl ser::Serializer for Walker {
     type SerializeStructVariant = Self;
 
     skip_scalars! {
-        serialize_bool: bool, serialize_i8: i8, serialize_i16: i16, serialize_i32: i32, serialize_i64: i64,
-        serialize_i128: i128, serialize_u8: u8, serialize_u16: u16, serialize_u32: u32, serialize_u64: u64,
-        serialize_u128: u128, serialize_char: char, serialize_str: &str, serialize_bytes: &[u8],
-        serialize_unit_struct: &'static str,
+        serialize_bool(bool), serialize_i8(i8), serialize_i16(i16), serialize_i32(i32), serialize_i64(i64),
+        serialize_i128(i128), serialize_u8(u8), serialize_u16(u16), serialize_u32(u32), serialize_u64(u64),
+        serialize_u128(u128), serialize_char(char), serialize_str(&str), serialize_bytes(&[u8]),
+        serialize_unit_variant(&'static str, u32, &'static str),
+    }
+
+    enter_compounds! {
+        serialize_seq(Option<usize>), serialize_tuple(usize), serialize_map(Option<usize>),
+        serialize_tuple_struct(&'static str, usize), serialize_struct(&'static str, usize),
+        serialize_tuple_variant(&'static str, u32, &'static str, usize),
+        serialize_struct_variant(&'static str, u32, &'static str, usize),
     }
 
     fn serialize_f32(self, number: f32) -> WalkResult {
@@ -69,19 +94,20 @@ impl ser::Serializer for Walker {
     }
 
     fn serialize_none(self) -> WalkResult {
+        self.count.update(|count| count + usize::from(self.is_in_some));
         Ok(())
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> WalkResult {
-        value.serialize(self)
+        value.serialize(Self { is_in_some: true, ..self })
     }
 
     fn serialize_unit(self) -> WalkResult {
-        Ok(())
+        self.serialize_none()
     }
 
-    fn serialize_unit_variant(self, _: &'static str, _: u32, _: &'static str) -> WalkResult {
-        Ok(())
+    fn serialize_unit_struct(self, _: &'static str) -> WalkResult {
+        self.serialize_none()
     }
 
     fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: &'static str, value: &T) -> WalkResult {
@@ -95,47 +121,7 @@ impl ser::Serializer for Walker {
         _: &'static str,
         value: &T,
     ) -> WalkResult {
-        value.serialize(self)
-    }
-
-    fn serialize_seq(self, _: Option<usize>) -> Result<Self, WalkError> {
-        Ok(self)
-    }
-
-    fn serialize_tuple(self, _: usize) -> Result<Self, WalkError> {
-        Ok(self)
-    }
-
-    fn serialize_tuple_struct(self, _: &'static str, _: usize) -> Result<Self, WalkError> {
-        Ok(self)
-    }
-
-    fn serialize_tuple_variant(
-        self,
-        _: &'static str,
-        _: u32,
-        _: &'static str,
-        _: usize,
-    ) -> Result<Self, WalkError> {
-        Ok(self)
-    }
-
-    fn serialize_map(self, _: Option<usize>) -> Result<Self, WalkError> {
-        Ok(self)
-    }
-
-    fn serialize_struct(self, _: &'static str, _: usize) -> Result<Self, WalkError> {
-        Ok(self)
-    }
-
-    fn serialize_struct_variant(
-        self,
-        _: &'static str,
-        _: u32,
-        _: &'static str,
-        _: usize,
-    ) -> Result<Self, WalkError> {
-        Ok(self)
+        value.serialize(Self { is_in_some: false, ..self })
     }
 
     fn collect_str<T: Display + ?Sized>(self, _: &T) -> WalkResult {
@@ -146,7 +132,7 @@ impl ser::Serializer for Walker {
 /// Visits each part of a compound value.
 macro_rules! walk_parts {
     ($($trait:ident :: $method:ident($($name:ty)?)),+ $(,)?) => { $(
-        impl ser::$trait for Walker {
+        impl ser::$trait for Walker<'_> {
             type Ok = ();
             type Error = WalkError;
 
@@ -170,7 +156,7 @@ walk_parts! {
     SerializeStructVariant::serialize_field(&'static str),
 }
 
-impl ser::SerializeMap for Walker {
+impl ser::SerializeMap for Walker<'_> {
     type Ok = ();
     type Error = WalkError;
 
@@ -190,8 +176,12 @@ impl ser::SerializeMap for Walker {
 
 #[cfg(test)]
 mod tests {
-    use super::is_finite;
+    use super::count_null_somes;
     use std::collections::BTreeMap;
+
+    fn is_finite(value: &impl serde::Serialize) -> bool {
+        count_null_somes("null", value).is_some()
+    }
 
     #[test]
     fn nan_and_infinity_are_found_at_any_depth() {
