@@ -7,7 +7,13 @@ mod purge;
 pub use error::InboxError;
 
 use crate::{
-    save::{OutboxTransaction, Transaction, transaction::check_ended},
+    save::{
+        OutboxTransaction, Transaction,
+        commit_guard::{Arming, CommitGuard},
+        running::around_saves,
+        savepoint::require_open,
+        transaction::{has_ended, restore_savepoints},
+    },
     sql::{
         Dialect, Fault, fault,
         lists::statement_parts,
@@ -23,7 +29,8 @@ use sea_orm::{
 };
 use std::collections::BTreeSet;
 
-const ROLLED_BACK: &str = "the database rolled back this transaction after an earlier error, so the message wasn't recorded; roll back and start again";
+/// It differs from the name for saves, so that its rollback also undoes a save that the effect has cancelled.
+const SAVEPOINT: &str = "outbox_once";
 
 /// The result of an effect that happens at most once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,19 +115,20 @@ impl Inbox {
     ///
     /// # Cancel safety
     ///
-    /// If it is dropped half-way, the transaction can only be rolled back.
+    /// If it is dropped half-way, roll the transaction back. As after a cancelled save, a commit stores both the record and
+    /// the effect, or neither. A plain transaction on MySQL is the exception: its commit can store the record alone.
     pub async fn once<C, T, E>(
         self,
         tx: &C,
         consumer: &str,
         message_id: MessageId,
-        effect: impl AsyncFnOnce(&C::Transaction) -> Result<T, E>,
+        effect: impl AsyncFnOnce(&C) -> Result<T, E>,
     ) -> Result<Once<T>, E>
     where
-        C: Transaction + TransactionTrait,
+        C: Transaction + TransactionTrait<Transaction = C>,
         E: From<InboxError>,
     {
-        self.once_many(tx, consumer, &[message_id], async |savepoint, _| effect(savepoint).await).await
+        self.once_many(tx, consumer, &[message_id], async |tx, _| effect(tx).await).await
     }
 
     /// Runs an effect in a new transaction, unless the consumer has already handled the message. The commit wakes the relays
@@ -165,7 +173,7 @@ impl Inbox {
             return Ok(Once::Duplicate);
         }
         // The record shows whether an earlier COMMIT without a response was stored.
-        finish(effect(&tx).await, tx, OutboxTransaction::commit_repeatable).await
+        finish(effect(&tx).await.map(Once::Done), tx, OutboxTransaction::commit_repeatable).await
     }
 
     /// Runs one effect for many messages, like [`once`](Self::once). The effect receives those that the consumer hasn't
@@ -185,27 +193,41 @@ impl Inbox {
         tx: &C,
         consumer: &str,
         message_ids: &[MessageId],
-        effect: impl AsyncFnOnce(&C::Transaction, &[MessageId]) -> Result<T, E>,
+        effect: impl AsyncFnOnce(&C, &[MessageId]) -> Result<T, E>,
     ) -> Result<Once<T>, E>
     where
-        C: Transaction + TransactionTrait,
+        C: Transaction + TransactionTrait<Transaction = C>,
         E: From<InboxError>,
     {
         check_name(consumer)?;
-        let savepoint = tx.begin().await.map_err(InboxError::from)?;
-        let new_ids = match self.insert(&savepoint, consumer, message_ids).await {
-            Ok(new_ids) => new_ids,
-            Err(error) => {
-                // The first error matters more than that of a failing rollback.
-                drop(savepoint.rollback().await);
-                return Err(error.into());
+        let work = async {
+            let Arming::Armed(guard) = CommitGuard::arm(tx, SAVEPOINT).await.map_err(InboxError::from)?
+            else {
+                let nested = tx.begin().await.map_err(InboxError::from)?;
+                let result = self.handle_new(&nested, consumer, message_ids, effect).await;
+                return finish(result, nested, TransactionSession::commit).await;
+            };
+            let result = self.handle_new(tx, consumer, message_ids, effect).await;
+            if result.is_ok() {
+                guard.release(tx).await.map_err(InboxError::from)?;
+            } else if guard.roll_back(tx).await.is_err() && has_ended(tx).await {
+                restore_savepoints(tx).await;
             }
+            result
         };
-        if new_ids.is_empty() {
-            savepoint.rollback().await.map_err(InboxError::from)?;
-            return Ok(Once::Duplicate);
-        }
-        finish(effect(&savepoint, &new_ids).await, savepoint, TransactionSession::commit).await
+        around_saves(tx, work).await
+    }
+
+    /// Records the messages, and runs the effect if any of them is new.
+    async fn handle_new<C: ConnectionTrait, T, E: From<InboxError>>(
+        self,
+        tx: &C,
+        consumer: &str,
+        message_ids: &[MessageId],
+        effect: impl AsyncFnOnce(&C, &[MessageId]) -> Result<T, E>,
+    ) -> Result<Once<T>, E> {
+        let new_ids = self.insert(tx, consumer, message_ids).await?;
+        if new_ids.is_empty() { Ok(Once::Duplicate) } else { effect(tx, &new_ids).await.map(Once::Done) }
     }
 
     /// Records a message in the caller's transaction, unless the consumer has already handled it. Call it first, and make the
@@ -230,9 +252,7 @@ impl Inbox {
     ) -> Result<Once<()>, InboxError> {
         check_name(consumer)?;
         // The record would be committed immediately, whatever happens to the changes.
-        if check_ended(tx).await? {
-            return Err(InboxError::Database(DbErr::Custom(ROLLED_BACK.to_owned())));
-        }
+        require_open(tx).await?;
         let new_ids = self.insert(tx, consumer, &[message_id]).await?;
         Ok(if new_ids.is_empty() { Once::Duplicate } else { Once::Done(()) })
     }
@@ -278,11 +298,9 @@ async fn finish<T, E: From<InboxError>, Tx: TransactionSession>(
     result: Result<T, E>,
     tx: Tx,
     commit: impl AsyncFnOnce(Tx) -> Result<(), DbErr>,
-) -> Result<Once<T>, E> {
+) -> Result<T, E> {
     match result {
-        Ok(value) => {
-            commit(tx).await.map(|()| Once::Done(value)).map_err(|error| InboxError::from(error).into())
-        }
+        Ok(value) => commit(tx).await.map(|()| value).map_err(|error| InboxError::from(error).into()),
         Err(error) => {
             // The effect's error matters more than that of a failing rollback.
             drop(tx.rollback().await);

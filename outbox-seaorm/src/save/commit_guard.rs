@@ -2,17 +2,28 @@
 //!
 //! A nested transaction of SeaORM ends the wrong level if it is dropped in its `begin`, or while another statement runs. A
 //! savepoint in raw SQL has no `Drop`, so nothing undoes a cancelled save. Instead, a guard in the database fails the COMMIT until
-//! the savepoint has ended. Rolling back the transaction, or a savepoint around the save, removes the guard too.
+//! the savepoint has ended. Rolling back the transaction, or a savepoint around the save, removes the guard too. MySQL has no
+//! guard, so a cancelled save is only logged there.
 
-use super::{is_executor, is_plain_transaction, savepoint, scope};
-use crate::sql::commit_guard::{GuardSql, ROLL_BACK};
+use super::{is_executor, is_plain_transaction, is_save, savepoint, scope};
+use crate::{
+    connection::cancel_safe,
+    sql::{
+        commit_guard::{GuardSql, LACKS_AUTOCOMMIT},
+        has_no_savepoint,
+    },
+};
 use parking_lot::Mutex;
-use sea_orm::{ConnectionTrait, DbErr, ExecResult};
+use sea_orm::{ConnectionTrait, DbBackend, DbErr, ExecResult, Statement};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+/// The name of the savepoint of a save.
+pub(super) const SAVE: &str = "outbox_save";
 
 /// The numbers that tell the guards of one connection apart.
 static GUARD_NUMBERS: Mutex<GuardNumbers> = Mutex::new(GuardNumbers { free: Vec::new(), highest: 0 });
 
-/// A cancelled save keeps its number, because its guard remains. The others are used again, because `pg_stat_statements` has an
+/// A cancelled save keeps its number if its guard remains. The others are used again, because `pg_stat_statements` has an
 /// entry for each name of a cursor.
 struct GuardNumbers {
     free: Vec<u64>,
@@ -29,66 +40,97 @@ impl GuardNumbers {
 }
 
 /// An open savepoint with its guard.
-#[derive(Clone, Copy)]
-pub(super) struct CommitGuard {
+pub(crate) struct CommitGuard {
     sql: GuardSql,
+    name: &'static str,
     number: u64,
+    is_open: AtomicBool,
+    /// Whether the savepoint is inside a save, which logs a cancellation itself if that is necessary.
+    is_in_save: bool,
+}
+
+impl Drop for CommitGuard {
+    fn drop(&mut self) {
+        let (is_open, is_guarded) = (*self.is_open.get_mut(), self.sql != GuardSql::MySql);
+        if !(is_open && is_guarded) {
+            GUARD_NUMBERS.lock().free.push(self.number);
+        }
+        if is_open && !is_guarded && !self.is_in_save {
+            tracing::warn!(
+                "a save was cancelled in a plain transaction of SeaORM. If that transaction is committed, it can store a change \
+                 without its event, or a record of the inbox without its effect; roll it back or drop it, or use an `OutboxTransaction`"
+            );
+        }
+    }
 }
 
 /// The result of [`CommitGuard::arm`].
-pub(super) enum Arming {
+pub(crate) enum Arming {
     Armed(CommitGuard),
-    /// The connection is no plain transaction, or its database has no guard.
+    /// The connection is no plain transaction, or SQLite checks no foreign keys, or MySQL can't tell it from a pool.
     Unavailable,
     /// The connection is an executor that holds a pool.
     Pool,
-    /// The connection has turned out to be SeaORM's mock, and the attempt has consumed one of its results.
-    Mock,
+    /// The connection has turned out to be SeaORM's mock, and the attempt has consumed this result.
+    Mock(ExecResult),
 }
 
 impl CommitGuard {
     /// Creates a savepoint with a guard, if `db` is a plain transaction that can have one.
-    pub(super) async fn arm<C: ConnectionTrait>(db: &C) -> Result<Arming, DbErr> {
+    pub(crate) async fn arm<C: ConnectionTrait>(db: &C, name: &'static str) -> Result<Arming, DbErr> {
         if !(is_plain_transaction::<C>() || is_executor::<C>()) || scope::is_capturing() {
             return Ok(Arming::Unavailable);
         }
-        let Some(sql) = GuardSql::of(db.get_database_backend()) else { return Ok(Arming::Unavailable) };
+        let backend = db.get_database_backend();
+        let Some(sql) = GuardSql::of(backend) else { return Ok(Arming::Unavailable) };
         // Generic code can't see whether an executor holds a pool or a transaction.
         if is_executor::<C>() {
-            let answer = db.execute_unprepared(sql.transaction_probe()).await;
-            if answer.as_ref().is_ok_and(is_from_mock) {
-                return Ok(Arming::Mock);
-            }
-            if !sql.is_in_transaction(answer)? {
+            let is_in_transaction =
+                match cancel_safe(backend, db.execute_unprepared(sql.transaction_probe())).await {
+                    Ok(result) if is_from_mock(&result) => return Ok(Arming::Mock(result)),
+                    answer => sql.is_in_transaction(answer)?,
+                };
+            if !is_in_transaction {
                 return Ok(Arming::Pool);
             }
+            let query = Statement::from_string(backend, LACKS_AUTOCOMMIT);
+            if backend == DbBackend::MySql && cancel_safe(backend, db.query_one_raw(query)).await?.is_some() {
+                return Ok(Arming::Unavailable);
+            }
         }
-        let guard = Self { sql, number: GUARD_NUMBERS.lock().take() };
-        match db.execute_unprepared(&sql.arm(guard.number)).await {
-            Ok(result) if is_from_mock(&result) => Ok(Arming::Mock),
-            Ok(_) => Ok(Arming::Armed(guard)),
+        let number = GUARD_NUMBERS.lock().take();
+        // Nothing is written yet, but a guard may exist.
+        let is_open = AtomicBool::new(sql != GuardSql::MySql);
+        let guard = Self { sql, name, number, is_open, is_in_save: is_save::<C>() };
+        match db.execute_unprepared(&sql.arm(name, number)).await {
+            Ok(result) if is_from_mock(&result) => Ok(Arming::Mock(result)),
+            Ok(_) => {
+                guard.is_open.store(true, Relaxed);
+                Ok(Arming::Armed(guard))
+            }
             Err(error) if sql.is_ineffective(&error) => guard.release(db).await.map(|()| Arming::Unavailable),
+            Err(error) if sql == GuardSql::MySql && has_no_savepoint(&error) => Err(savepoint::ended_error()),
             // No rollback: the newest savepoint may be that of a cancelled save, whose guard must stay.
             Err(error) => Err(error),
         }
     }
 
     /// Keeps the writes of the savepoint, and allows the COMMIT again.
-    pub(super) async fn release(self, tx: &impl ConnectionTrait) -> Result<(), DbErr> {
-        if let Err(error) = tx.execute_unprepared(&self.sql.release(self.number)).await {
+    pub(crate) async fn release(&self, tx: &impl ConnectionTrait) -> Result<(), DbErr> {
+        if let Err(error) = tx.execute_unprepared(&self.sql.release(self.name, self.number)).await {
             drop(self.roll_back(tx).await);
             savepoint::require_open(tx).await?;
             return Err(error);
         }
-        GUARD_NUMBERS.lock().free.push(self.number);
+        self.is_open.store(false, Relaxed);
         Ok(())
     }
 
     /// Undoes the writes of the savepoint, and allows the COMMIT again.
-    pub(super) async fn roll_back(self, tx: &impl ConnectionTrait) -> Result<(), DbErr> {
-        tx.execute_unprepared(ROLL_BACK).await?;
-        GUARD_NUMBERS.lock().free.push(self.number);
-        Ok(())
+    pub(crate) async fn roll_back(&self, tx: &impl ConnectionTrait) -> Result<(), DbErr> {
+        let result = tx.execute_unprepared(&self.sql.roll_back(self.name, self.number)).await;
+        self.is_open.store(result.is_err() && self.sql != GuardSql::MySql, Relaxed);
+        result.map(drop)
     }
 }
 
@@ -102,9 +144,9 @@ pub(super) struct AtomicWrite(Option<CommitGuard>);
 
 impl AtomicWrite {
     pub(super) async fn begin(tx: &impl ConnectionTrait) -> Result<Self, DbErr> {
-        match CommitGuard::arm(tx).await? {
+        match CommitGuard::arm(tx, SAVE).await? {
             Arming::Armed(guard) => Ok(Self(Some(guard))),
-            Arming::Unavailable | Arming::Pool | Arming::Mock => {
+            Arming::Unavailable | Arming::Pool | Arming::Mock(_) => {
                 savepoint::begin(tx).await.map(|()| Self(None))
             }
         }

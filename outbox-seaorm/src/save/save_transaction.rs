@@ -4,11 +4,12 @@
 //! compiled only once.
 
 use super::{
-    commit_guard::{Arming, CommitGuard},
+    commit_guard::{Arming, CommitGuard, SAVE},
     is_outbox_transaction, is_pool,
 };
 use crate::connection::{Closing, begin_on};
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use sea_orm::{
     AccessMode, ConnectionTrait, DbBackend, DbErr, ExecResult, IsolationLevel, QueryResult, Statement,
     TransactionError, TransactionOptions, TransactionSession, TransactionTrait,
@@ -21,7 +22,12 @@ pub struct SaveTransaction<'a, T>(Kind<'a, T>);
 
 enum Kind<'a, T> {
     /// A transaction that the save has begun, which may be nested in the caller's.
-    Begun { tx: Closing<T>, is_mock: bool, is_top_level: bool },
+    Begun {
+        tx: Closing<T>,
+        /// The result that the attempt to arm a guard has taken from SeaORM's mock.
+        mock_result: Option<Mutex<ExecResult>>,
+        is_top_level: bool,
+    },
     /// A savepoint on the handle of the caller's plain transaction.
     Guarded(&'a dyn DynConnection<T>, CommitGuard),
 }
@@ -44,13 +50,13 @@ impl<'a, T: BegunTransaction> SaveTransaction<'a, T> {
     where
         C: ConnectionTrait + TransactionTrait<Transaction = T>,
     {
-        let arming = CommitGuard::arm(db).await?;
-        if let Arming::Armed(guard) = arming {
-            return Ok(Self(Kind::Guarded(db, guard)));
-        }
-        let is_mock = matches!(arming, Arming::Mock);
-        let is_top_level = is_pool::<C>() || matches!(arming, Arming::Pool);
-        Ok(Self(Kind::Begun { tx: begin_on(db).await?, is_mock, is_top_level }))
+        let (mock_result, is_top_level) = match CommitGuard::arm(db, SAVE).await? {
+            Arming::Armed(guard) => return Ok(Self(Kind::Guarded(db, guard))),
+            Arming::Pool => (None, true),
+            Arming::Mock(result) => (Some(Mutex::new(result)), false),
+            Arming::Unavailable => (None, is_pool::<C>()),
+        };
+        Ok(Self(Kind::Begun { tx: begin_on(db).await?, mock_result, is_top_level }))
     }
 
     /// Whether [`commit`](Self::commit) is known to store the save, and not only to release a savepoint.
@@ -65,20 +71,20 @@ impl<'a, T: BegunTransaction> SaveTransaction<'a, T> {
 
     /// Whether beginning the save has consumed a result of SeaORM's mock.
     pub(super) fn has_consumed_mock_result(&self) -> bool {
-        matches!(self.0, Kind::Begun { is_mock: true, .. })
+        matches!(self.0, Kind::Begun { mock_result: Some(_), .. })
     }
 
     pub(super) async fn commit(self) -> Result<(), DbErr> {
         match self.0 {
             Kind::Begun { tx, .. } => tx.end(TransactionSession::commit).await,
-            Kind::Guarded(_, guard) => guard.release(&self).await,
+            Kind::Guarded(_, ref guard) => guard.release(&self).await,
         }
     }
 
     pub(super) async fn rollback(self) -> Result<(), DbErr> {
         match self.0 {
             Kind::Begun { tx, .. } => tx.end(TransactionSession::rollback).await,
-            Kind::Guarded(_, guard) => guard.roll_back(&self).await,
+            Kind::Guarded(_, ref guard) => guard.roll_back(&self).await,
         }
     }
 
@@ -167,7 +173,14 @@ impl<T: BegunTransaction> ConnectionTrait for SaveTransaction<'_, T> {
     }
 
     async fn execute_raw(&self, statement: Statement) -> Result<ExecResult, DbErr> {
-        self.connection().run(statement).await
+        let mut result = self.connection().run(statement).await?;
+        // On MySQL, the INSERT of a root needs the mock's first result for its key.
+        if let Kind::Begun { mock_result: Some(earlier), .. } = &self.0
+            && self.get_database_backend() == DbBackend::MySql
+        {
+            std::mem::swap(&mut result, &mut earlier.lock());
+        }
+        Ok(result)
     }
 
     async fn execute_unprepared(&self, sql: &str) -> Result<ExecResult, DbErr> {

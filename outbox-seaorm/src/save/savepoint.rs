@@ -78,14 +78,16 @@ pub(super) async fn unless_rejected<T>(
     }
 }
 
-/// Rejects a transaction that the database has rolled back: the event would be stored without its change. An
+/// Rejects a transaction that the database has rolled back: an event or a record of the inbox would be stored without its change. An
 /// `OutboxTransaction` notices that by itself.
-pub(super) async fn require_open<T: ConnectionTrait>(tx: &T) -> Result<(), DbErr> {
-    if is_outbox_transaction::<T>() || !check_ended(tx).await? {
-        return Ok(());
-    }
-    Err(DbErr::Custom(
-        "the database rolled back this transaction after an earlier error, so the event wasn't stored; roll back and start again"
+pub(crate) async fn require_open<T: ConnectionTrait>(tx: &T) -> Result<(), DbErr> {
+    if is_outbox_transaction::<T>() || !check_ended(tx).await? { Ok(()) } else { Err(ended_error()) }
+}
+
+/// Returns the error for a transaction that the database has rolled back.
+pub(super) fn ended_error() -> DbErr {
+    DbErr::Custom(
+        "the database rolled back this transaction after an earlier error, so this call stored nothing; roll back and start again"
             .to_owned(),
-    ))
+    )
 }

@@ -16,7 +16,7 @@ for_each_database! {
     later_saves_succeed_while_the_row_has_the_change,
     later_saves_succeed_after_a_commit_of_children,
     a_trigger_that_changes_a_written_column_is_no_sign_of_a_rollback on [sqlite], // The others have BEFORE triggers for that.
-    a_save_on_the_pool_of_an_executor_is_known_to_be_committed on [sqlite, postgres], // MySQL can't be asked.
+    a_save_on_the_pool_of_an_executor_is_known_to_be_committed,
 }
 
 #[track_caller]

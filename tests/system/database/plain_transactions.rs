@@ -4,19 +4,24 @@ use super::{
     interrupted::{assert_usable, slow_pool},
     save_forms::{self, Form, MAY_CONTINUE, memo, stuck, until_stuck},
 };
+use futures_util::FutureExt;
 use outbox_core::{HandlerError, Relay, Router};
-use outbox_seaorm::{HandlerPool, Outbox, SaveError, SeaOrmStore, Tx};
+use outbox_seaorm::{HandlerPool, Inbox, MessageId, Outbox, Raise, SaveError, SeaOrmStore, Tx};
 use outbox_tests::{
     database::{Backend, TestDatabase, behind_pooler, connect},
     entities::Order,
     events::{OrderPlaced, placed_many},
     for_each_database,
-    wait::polls,
+    log::Log,
+    wait::{TIMEOUT, polls},
 };
 use sea_orm::{
-    DatabaseConnection, DatabaseExecutor, DatabaseTransaction, Set, Statement, StreamTrait, TransactionTrait,
+    ConnectionTrait, DatabaseConnection, DatabaseExecutor, DatabaseTransaction, DbErr, Set, Statement,
+    StreamTrait, TransactionTrait,
 };
 use std::{env, panic::AssertUnwindSafe};
+use tokio::time::timeout;
+use tracing::Level;
 
 // MySQL has no way to refuse a COMMIT.
 for_each_database! {
@@ -25,11 +30,18 @@ for_each_database! {
     a_save_is_cancelled_between_other_writes on [sqlite, postgres],
     a_request_is_dropped_with_its_save_and_its_query on [sqlite, postgres],
     a_save_is_cancelled_while_a_stream_is_open on [sqlite, postgres],
-    a_dropped_request_loses_no_later_write on [sqlite, postgres],
+    a_dropped_request_loses_no_later_write,
+    a_request_that_is_dropped_at_any_wait_harms_no_later_one on [mysql],
+    a_cancelled_save_is_logged_if_it_has_no_guard,
+    a_failed_effect_of_the_inbox_undoes_the_saves_in_it,
+    the_saves_in_an_effect_of_the_inbox_take_turns,
+    saves_through_two_executors_of_one_transaction_are_both_stored,
+    nothing_is_written_after_the_transaction_has_ended on [mysql],
+    an_executor_of_a_pool_without_autocommit_commits_its_save on [mysql],
     a_cancelled_append_commits_all_its_events_or_none on [sqlite, postgres],
     only_a_rollback_ends_the_refusal_of_the_commit on [sqlite, postgres],
     the_commit_is_also_refused_behind_a_pooler on [postgres],
-    an_extended_model_that_is_dropped_during_a_query_does_not_abort_the_process on [sqlite, postgres],
+    an_extended_model_that_is_dropped_during_a_query_does_not_abort_the_process,
     a_handler_that_cancels_a_save_is_retried on [sqlite, postgres],
     a_save_that_is_repeated_after_its_cancellation_is_not_lost on [sqlite, postgres],
     a_cancelled_save_hides_no_rollback_of_an_earlier_one on [sqlite, postgres],
@@ -69,10 +81,11 @@ impl Caller for DatabaseTransaction {
     }
 }
 
-/// Each neighbour gets another quarter of the forms, or all of them with `OUTBOX_TEST_ALL_SAVE_FORMS`.
+/// Each neighbour gets the inbox and another quarter of the forms, or all of them with `OUTBOX_TEST_ALL_SAVE_FORMS`.
 async fn cancel_on(database: &TestDatabase, neighbour: Neighbour) {
     let step = if env::var_os("OUTBOX_TEST_ALL_SAVE_FORMS").is_some() { 1 } else { 4 };
-    let forms: Vec<_> = GUARDED.into_iter().skip(neighbour as usize % step).step_by(step).collect();
+    let forms = GUARDED.into_iter().skip(neighbour as usize % step).step_by(step);
+    let forms: Vec<_> = forms.chain([Form::Inbox]).collect();
     let db = slow_pool(database).await;
     cancel_everywhere::<DatabaseTransaction>(&db, &database.db, &forms, neighbour).await;
     db.close().await.unwrap();
@@ -111,6 +124,120 @@ async fn a_dropped_request_loses_no_later_write(database: &TestDatabase) {
     assert_usable(database, &db, "later").await;
     assert!(dropped.is_ok());
     assert_eq!(database.count("memos").await, 0);
+    db.close().await.unwrap();
+}
+
+/// The statements are prepared beforehand: MySQL's driver survives no cancellation of that step, with or without a save.
+async fn a_request_that_is_dropped_at_any_wait_harms_no_later_one(database: &TestDatabase) {
+    save_forms::create_table(&database.db).await;
+    let db = slow_pool(database).await;
+    let mut ids = 1..;
+    for form in GUARDED.into_iter().chain([Form::Inbox]) {
+        for (waits, id) in [usize::MAX].into_iter().chain(1..).zip(&mut ids) {
+            let name = format!("{form:?}, {waits} waits");
+            form.prepare(&database.db, id).await;
+            let tx = db.begin().await.unwrap();
+            let mut save = Box::pin(tx.save(form, id));
+            let has_ended = polls(waits, &mut save).await.map(Result::unwrap).is_some();
+            // The query has the connection, or waits for it.
+            let mut query = tx.execute_unprepared("DO 0");
+            if query.as_mut().now_or_never().is_some() || id % 2 == 0 {
+                query = Box::pin(std::future::pending());
+            }
+            let dropped = std::panic::catch_unwind(AssertUnwindSafe(|| drop(save)));
+            drop(query);
+            drop(tx);
+            assert_usable(database, &db, &format!("{name} {id}")).await;
+            assert!(dropped.is_ok(), "{name}");
+            assert_eq!(form.is_stored(&database.db, id).await, Some(false), "{name}");
+            assert_eq!(database.count("outbox").await, 0, "{name}");
+            if has_ended && waits != usize::MAX {
+                break;
+            }
+        }
+    }
+    db.close().await.unwrap();
+}
+
+async fn a_cancelled_save_is_logged_if_it_has_no_guard(database: &TestDatabase) {
+    save_forms::create_table(&database.db).await;
+    let (log, _guard) = Log::start(Level::WARN);
+    let warnings = || log.text().matches("a save was cancelled").count();
+    until_stuck(stuck().raising(OrderPlaced { order_id: 1, total_cents: 0 }).insert(&database.db)).await;
+    let tx = database.db.begin().await.unwrap();
+    Order::place("twice").save(&tx).await.unwrap();
+    Order::place("twice").save(&tx).await.unwrap_err();
+    assert_eq!(warnings(), 0, "{}", log.text());
+    until_stuck(stuck().insert(&tx)).await;
+    assert_eq!(warnings(), usize::from(database.backend == Backend::MySql), "{}", log.text());
+}
+
+async fn a_failed_effect_of_the_inbox_undoes_the_saves_in_it(database: &TestDatabase) {
+    save_forms::create_table(&database.db).await;
+    let tx = database.db.begin().await.unwrap();
+    Order::place("before").save(&tx).await.unwrap();
+    let effect = async |tx: &DatabaseTransaction| {
+        Order::place("inside").save(tx).await?;
+        until_stuck(stuck().insert(tx)).await;
+        Err::<(), _>(SaveError::from(DbErr::Custom("timeout".into())))
+    };
+    Inbox::new().once(&tx, "tests", MessageId::new(), effect).await.unwrap_err();
+    tx.commit().await.unwrap();
+    for (table, rows) in [("orders", 1), ("outbox", 1), ("memos", 0), ("outbox_inbox", 0)] {
+        assert_eq!(database.count(table).await, rows, "{table}");
+    }
+}
+
+/// Otherwise the rollback of a failed save would undo a part of another.
+async fn the_saves_in_an_effect_of_the_inbox_take_turns(database: &TestDatabase) {
+    let db = slow_pool(database).await;
+    let tx = db.begin().await.unwrap();
+    Order::place("taken").save(&tx).await.unwrap();
+    let save = async |tx: &DatabaseTransaction, code: &str| Order::place(code).save(tx).await.is_ok();
+    let effect = async |tx: &DatabaseTransaction| {
+        Ok::<_, SaveError>(tokio::join!(save(tx, "a"), save(tx, "taken"), save(tx, "b")))
+    };
+    let once = Inbox::new().once(&tx, "tests", MessageId::new(), effect);
+    let all = Box::pin(async { tokio::join!(once, save(&tx, "taken"), save(&tx, "c")) });
+    let (inside, taken, outside) = timeout(TIMEOUT, all).await.unwrap();
+    assert_eq!((inside.unwrap().done(), taken, outside), (Some((true, false, true)), false, true));
+    tx.commit().await.unwrap();
+    for (table, rows) in [("orders", 4), ("outbox", 4), ("outbox_inbox", 1)] {
+        assert_eq!(database.count(table).await, rows, "{table}");
+    }
+    db.close().await.unwrap();
+}
+
+/// These saves don't take turns, so the first one ends before the savepoint of the second.
+async fn saves_through_two_executors_of_one_transaction_are_both_stored(database: &TestDatabase) {
+    let db = slow_pool(database).await;
+    let tx = db.begin().await.unwrap();
+    let save = async |code: &str| Order::place(code).save(&DatabaseExecutor::from(&tx)).await;
+    Box::pin(async { tokio::try_join!(save("a"), save("b")) }).await.unwrap();
+    tx.commit().await.unwrap();
+    assert_eq!((database.count("orders").await, database.count("outbox").await), (2, 2));
+    db.close().await.unwrap();
+}
+
+/// As after a deadlock, MySQL would commit each statement by itself.
+async fn nothing_is_written_after_the_transaction_has_ended(database: &TestDatabase) {
+    save_forms::create_table(&database.db).await;
+    for (form, id) in GUARDED.into_iter().chain([Form::Inbox]).zip(1..) {
+        form.prepare(&database.db, id).await;
+        let tx = database.db.begin().await.unwrap();
+        execute(&tx, "ROLLBACK").await;
+        tx.save(form, id).await.unwrap_err();
+        assert_eq!(form.is_stored(&database.db, id).await, Some(false), "{form:?}");
+        assert_eq!(database.count("outbox").await, 0, "{form:?}");
+    }
+}
+
+/// A savepoint then outlives its statement, as in a transaction.
+async fn an_executor_of_a_pool_without_autocommit_commits_its_save(database: &TestDatabase) {
+    let db = connect(&database.url, 1).await;
+    execute(&db, "SET autocommit = 0").await;
+    Order::place("a").save(&DatabaseExecutor::from(&db)).await.unwrap();
+    assert_eq!((database.count("orders").await, database.count("outbox").await), (1, 1));
     db.close().await.unwrap();
 }
 

@@ -1,13 +1,13 @@
 use super::execute;
 use outbox_seaorm::{
-    Envelope, MessageId, Outbox, UnitOfWork, extend::Transaction, prelude::*, saving::append_for,
+    Envelope, Inbox, MessageId, Outbox, UnitOfWork, extend::Transaction, prelude::*, saving::append_for,
 };
 use outbox_tests::{
     database::count,
     entities::{FullOrder, Order, orders},
     events::OrderPlaced,
 };
-use sea_orm::{Set, entity::prelude::*};
+use sea_orm::{Set, TransactionTrait, entity::prelude::*};
 use tokio::{sync::Notify, task::yield_now};
 
 pub(super) mod memo {
@@ -136,13 +136,15 @@ pub(super) enum Form {
     BulkUpdate,
     BulkDelete,
     Upsert,
+    /// An effect of `Inbox::once` with two statements, which only the inbox keeps together.
+    Inbox,
     AppendFor,
     Append,
     AppendOnce,
 }
 
 impl Form {
-    pub(super) const ALL: [Self; 19] = [
+    pub(super) const ALL: [Self; 20] = [
         Self::Aggregate,
         Self::Children,
         Self::Unit,
@@ -159,6 +161,7 @@ impl Form {
         Self::BulkUpdate,
         Self::BulkDelete,
         Self::Upsert,
+        Self::Inbox,
         Self::AppendFor,
         Self::Append,
         Self::AppendOnce,
@@ -175,11 +178,10 @@ impl Form {
         }
     }
 
-    pub(super) async fn run(
-        self,
-        tx: &(impl OutboxConnection + Transaction),
-        id: i32,
-    ) -> Result<(), SaveError> {
+    pub(super) async fn run<C>(self, tx: &C, id: i32) -> Result<(), SaveError>
+    where
+        C: Transaction + TransactionTrait<Transaction = C> + Send,
+    {
         use memo::{Column, Entity};
         let code = id.to_string();
         let memo = memo::ActiveModel { id: Set(id), text: Set("new".into()), ..Default::default() };
@@ -210,6 +212,13 @@ impl Form {
             Self::Upsert => {
                 Entity::insert_with_events([memo]).on_conflict([Column::Id], [Column::Text]).exec(tx).await?;
             }
+            Self::Inbox => {
+                let effect = async |tx: &C| {
+                    tx.execute_unprepared(&format!("UPDATE memos SET text = 'new' WHERE id = {id}")).await?;
+                    Outbox::new().append(tx, event).await
+                };
+                assert!(!Inbox::new().once(tx, &code, MessageId::new(), effect).await?.is_duplicate());
+            }
             Self::AppendFor => {
                 append_for(tx, &memo::Model { id, text: String::new(), version: 0 }, MemoChanged {}).await?;
             }
@@ -235,6 +244,11 @@ impl Form {
             Self::AppendFor => (format!("memos WHERE id = {id} AND version = 1"), 1),
             _ => (format!("memos WHERE id = {id} AND text = 'new'"), 1),
         };
-        Some(count(db, &rows).await.unwrap() == expected)
+        let is_stored = count(db, &rows).await.unwrap() == expected;
+        if matches!(self, Self::Inbox) {
+            let records = count(db, &format!("outbox_inbox WHERE consumer = '{id}'")).await;
+            assert_eq!(records, Ok(i64::from(is_stored)), "the record of message {id}");
+        }
+        Some(is_stored)
     }
 }

@@ -122,7 +122,7 @@ async fn a_transaction_that_has_ended_records_nothing(database: &TestDatabase) {
         tx.execute("ROLLBACK").await.unwrap();
         Inbox::new().record(&sqlx_tx::borrow(&mut tx), "a", MessageId::new()).await.unwrap_err()
     });
-    assert!(error.to_string().contains("so the message wasn't recorded"), "{error}");
+    assert!(error.to_string().contains("rolled back this transaction"), "{error}");
     assert_eq!(database.count("outbox_inbox").await, 0);
 }
 

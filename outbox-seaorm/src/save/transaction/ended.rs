@@ -1,17 +1,17 @@
 //! Checks on the server whether a transaction is still open, and cleans up after an implicit rollback.
 
-use crate::sql::{Fault, fault, has_no_savepoint};
+use crate::sql::{Fault, commit_guard::REQUIRE_TRANSACTION, fault, has_no_savepoint};
 use sea_orm::{ConnectionTrait, DbBackend, DbErr};
 
 /// Returns whether the database has rolled back the transaction by itself, so that further statements
 /// autocommit. PostgreSQL never does that.
-pub(in crate::save) async fn has_ended(tx: &impl ConnectionTrait) -> bool {
+pub(crate) async fn has_ended(tx: &impl ConnectionTrait) -> bool {
     check_ended(tx).await.unwrap_or(false)
 }
 
 /// Returns whether the database has rolled back the transaction by itself. Unlike [`has_ended`], it returns
 /// the error of a failed check, which on MySQL can be the delayed error that caused the rollback.
-pub(crate) async fn check_ended(tx: &impl ConnectionTrait) -> Result<bool, DbErr> {
+pub(in crate::save) async fn check_ended(tx: &impl ConnectionTrait) -> Result<bool, DbErr> {
     Ok(tx.get_database_backend() != DbBackend::Postgres && check_outside(tx).await?)
 }
 
@@ -25,8 +25,7 @@ async fn check_outside(tx: &impl ConnectionTrait) -> Result<bool, DbErr> {
         // BEGIN succeeds only outside a transaction.
         return Ok(tx.execute_unprepared("BEGIN; ROLLBACK").await.is_ok());
     }
-    // A savepoint outlives its statement only inside a transaction.
-    match tx.execute_unprepared("SAVEPOINT outbox_open; RELEASE SAVEPOINT outbox_open").await {
+    match tx.execute_unprepared(REQUIRE_TRANSACTION).await {
         Err(error) if has_no_savepoint(&error) => Ok(true),
         answer => answer.map(|_| false),
     }
@@ -60,7 +59,7 @@ pub(crate) async fn check_alive(tx: &impl ConnectionTrait) -> Result<(), DbErr> 
 /// get their error instead of the first one. So this begins an empty transaction with the same savepoints.
 /// The transaction is read-only: if a caller continues in it, the next write fails, and no part of the
 /// changes is stored.
-pub(in crate::save) async fn restore_savepoints(tx: &impl ConnectionTrait) {
+pub(crate) async fn restore_savepoints(tx: &impl ConnectionTrait) {
     if tx.get_database_backend() != DbBackend::MySql {
         return;
     }

@@ -6,8 +6,8 @@ mod notice;
 mod statement;
 mod witness;
 
-pub(crate) use ended::{check_alive, check_ended};
-pub(super) use ended::{has_ended, restore_savepoints};
+pub(super) use ended::check_ended;
+pub(crate) use ended::{check_alive, has_ended, restore_savepoints};
 pub(super) use notice::{Notice, after_row};
 pub(super) use statement::{BEGIN_WRITE, KEEP_WRITE, UNDO_WRITE};
 pub(crate) use witness::Witness;

@@ -84,6 +84,27 @@ async fn an_aggregate_takes_the_same_results_from_a_mock_also_in_a_transaction()
     }
 }
 
+/// On MySQL, the first exec result has the key of the new row.
+#[outbox_tests::test]
+async fn an_aggregate_takes_the_results_of_a_mock_of_mysql_in_their_order() {
+    let result = |last_insert_id, rows_affected| MockExecResult { last_insert_id, rows_affected };
+    for is_executor in [false, true] {
+        let db = MockDatabase::new(DbBackend::MySql)
+            .append_query_results([[orders::Model { id: 7, code: "a".into(), status: "placed".into() }]])
+            .append_exec_results([result(7, 1), result(0, 1), result(0, 5)])
+            .into_connection();
+        let mut order = Order::place("a");
+        let saved = if is_executor {
+            order.save(&DatabaseExecutor::from(&db)).await
+        } else {
+            order.save(&db.begin().await.unwrap()).await
+        };
+        assert_eq!(saved.unwrap().id, 7);
+        assert_eq!(orders::Entity::delete_many().exec(&db).await.unwrap().rows_affected, 5);
+        assert!(format!("{:?}", db.into_transaction_log()).contains("Int(Some(7))"));
+    }
+}
+
 #[outbox_tests::test]
 async fn the_old_row_is_given_or_assumed_and_a_failed_save_has_no_event() {
     for (capture, event) in [
