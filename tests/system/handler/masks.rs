@@ -72,6 +72,7 @@ async fn a_message_without_values_stays_whole_and_a_long_value_is_not_cut_open()
         "UNIQUE constraint failed: users.email",
         "missing field `total` at line 1 column 2",
         "invalid type: map, expected a string at line 1 column 0",
+        r#"{"error":"no such file: a\/b \u0026 c, 100%2F"}"#,
         "can't reach https://mail.example:8443/ (write it like https://)",
     ] {
         assert_eq!(stored_text(text.to_owned()).await, text);
