@@ -7,7 +7,7 @@ use crate::{
     errors::ContractError,
     lock::{Lock, LockedEvent, State},
 };
-use outbox_core::{EventDescriptor, EventName};
+use outbox_core::{EventDescriptor, EventName, OrderingPolicy};
 
 type Event = &'static EventDescriptor;
 
@@ -22,8 +22,9 @@ pub(crate) struct LockComparison {
 
 /// Compares the events in `own` with the lock file. `all` is only searched for events that can read the rows of removed
 /// events.
-pub(crate) fn compare(lock: Lock, own: &[Event], all: &[Event], needs_all_fields: bool) -> LockComparison {
-    let mut comparison = LockComparison { errors: Vec::new(), unrecorded: Vec::new(), lock };
+pub(crate) fn compare(lock: &Lock, own: &[Event], all: &[Event], needs_all_fields: bool) -> LockComparison {
+    let errors = own.iter().filter_map(|event| changed_ordering(lock, event)).collect();
+    let mut comparison = LockComparison { errors, unrecorded: Vec::new(), lock: lock.clone() };
     for event in own {
         comparison.compare_event(event, needs_all_fields);
     }
@@ -57,6 +58,27 @@ fn aliases(event: &EventDescriptor) -> Vec<String> {
     event.aliases.iter().map(|alias| (*alias).to_owned()).collect()
 }
 
+/// Returns the `ordering` as the attribute spells it.
+fn ordering(event: &EventDescriptor) -> String {
+    match event.ordering {
+        OrderingPolicy::Aggregate => "aggregate".to_owned(),
+        OrderingPolicy::None => "none".to_owned(),
+        _ => format!("key({})", event.key_field.unwrap_or_default()),
+    }
+}
+
+/// Compares the ordering of an event with that of its released entry, or else with that of its previous version or name.
+fn changed_ordering(lock: &Lock, event: Event) -> Option<ContractError> {
+    let is_earlier = |locked: &&LockedEvent| {
+        locked.version <= event.event_version && event.names().any(|name| name == locked.name)
+    };
+    let released = lock.events.iter().filter(|locked| !locked.draft && !locked.retired).filter(is_earlier);
+    let last = released.max_by_key(|locked| (locked.version, locked.name == event.event_type))?;
+    let recorded =
+        last.ordering.clone().filter(|recorded| recorded != "none" && *recorded != ordering(event))?;
+    Some(ContractError::OrderingChanged { event: last.event_name(), declared: event.declared_at(), recorded })
+}
+
 impl LockComparison {
     fn compare_event(&mut self, event: Event, needs_all_fields: bool) {
         let state = State::new(event);
@@ -78,6 +100,7 @@ impl LockComparison {
             return self.lock.events.push(LockedEvent {
                 name: event.event_type.to_owned(),
                 version: event.event_version,
+                ordering: Some(ordering(event)),
                 draft: event.is_draft,
                 retired: false,
                 aliases: aliases(event),
@@ -92,6 +115,9 @@ impl LockComparison {
             self.compare_released(event, &mut locked, state);
         }
         self.compare_names(event, &mut locked);
+        if locked.ordering.replace(ordering(event)).is_some_and(|recorded| recorded != ordering(event)) {
+            self.unrecorded.push((event.event_name(), "the ordering changed"));
+        }
         self.lock.events.insert(index, locked);
     }
 

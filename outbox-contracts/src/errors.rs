@@ -80,6 +80,15 @@ pub enum ContractError {
         /// The event's Rust type and the source location of its declaration.
         declared: String,
     },
+    /// An ordered event has another `ordering`, or its key's field was renamed. Its new events wouldn't wait for stored ones.
+    OrderingChanged {
+        /// The name and version of the entry in the lock file, which can be those of the event's predecessor.
+        event: EventName,
+        /// The event's Rust type and the source location of its declaration.
+        declared: String,
+        /// The `ordering` in the lock file, such as `key(order_id)`.
+        recorded: String,
+    },
     /// A message changed in a way that breaks its consumers.
     BreaksConsumers {
         /// The type of the message.
@@ -184,14 +193,11 @@ impl ContractError {
             Self::NoFile { path } => {
                 write!(f, "{path} not found; create it with `OUTBOX_LOCK=update cargo test`, and commit it")
             }
-            Self::NoEvents { crates } => {
-                let from =
-                    if crates.is_empty() { String::new() } else { format!(" of {}", crates.join(", ")) };
-                write!(
-                    f,
-                    "no event{from} is linked into this test, so nothing was checked; add `use my_crate as _;` with the crate that declares the events"
-                )
-            }
+            Self::NoEvents { crates } => write!(
+                f,
+                "no event{} is linked into this test, so nothing was checked; add `use my_crate as _;` with the crate that declares the events",
+                if crates.is_empty() { String::new() } else { format!(" of {}", crates.join(", ")) }
+            ),
             Self::Breaking { event, declared, .. } => {
                 write!(f, "{event}, declared by {declared}, changed incompatibly:")
             }
@@ -213,6 +219,10 @@ impl ContractError {
             Self::DraftAgain { event, declared } => write!(
                 f,
                 "{event}, declared by {declared}, is a `draft`, but the lock file says that it was released, so rows may be stored. Remove `draft`; or set `\"draft\": true` in the lock file if it was never deployed"
+            ),
+            Self::OrderingChanged { event, declared, recorded } => write!(
+                f,
+                "{event} has `ordering = {recorded}` in the lock file, but {declared} doesn't, so new events would overtake stored ones. Restore it, with the Rust name of a key's field. Or let the stored events finish before the deploy, and delete `\"ordering\"` from that entry"
             ),
             Self::BreaksConsumers { event, channel, .. } => {
                 write!(f, "the messages of {event} in {channel} changed incompatibly:")

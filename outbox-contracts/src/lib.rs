@@ -21,6 +21,8 @@
 //!
 //! An incompatible change is an error, and an update doesn't record it. Add a new version with `upcast_from` instead.
 //!
+//! The file also records each event's `ordering`, because events with a new ordering key would overtake the stored ones.
+//!
 //! # Limits
 //!
 //! The check relies on the schemas from schemars. It doesn't notice if a handwritten `JsonSchema` or a
@@ -161,7 +163,8 @@ impl ContractCheck {
         if lock.is_none() && !self.update {
             return Err(ContractError::missing(&self.path).into());
         }
-        let mut result = compare_lock::compare(lock.unwrap_or_default(), &own, &all, self.needs_all_fields);
+        let lock = lock.unwrap_or_default();
+        let mut result = compare_lock::compare(&lock, &own, &all, self.needs_all_fields);
         if !self.update {
             let unrecorded = result.unrecorded.drain(..);
             let errors = unrecorded
@@ -171,7 +174,7 @@ impl ContractCheck {
         if !result.errors.is_empty() {
             return Err(ContractErrors(result.errors));
         }
-        if !result.unrecorded.is_empty() {
+        if self.update && result.lock != lock {
             result.lock.store(&self.path)?;
         }
         let recorded = result.unrecorded.iter().map(|(event, change)| format!("{event}: {change}")).collect();

@@ -22,6 +22,9 @@ pub(crate) struct Lock {
 pub(crate) struct LockedEvent {
     pub(crate) name: String,
     pub(crate) version: u16,
+    /// The event's `ordering`, such as `key(order_id)`. An entry without it accepts any, and the next update records it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) ordering: Option<String>,
     /// Whether the event is unreleased. A draft's payload may change freely, and only its latest schemas are kept.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) draft: bool,

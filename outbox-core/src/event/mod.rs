@@ -80,6 +80,8 @@ pub trait OutboxEvent: Payload {
     const NAME: EventName = EventName::new(Self::EVENT_TYPE, Self::EVENT_VERSION);
     /// Which events are delivered in order with this one.
     const ORDERING: OrderingPolicy;
+    /// The Rust name of the field in `ordering = key(field)`, with which each stored key begins.
+    const KEY_FIELD: Option<&'static str> = None;
     /// Whether later events of the same key are delivered after this one became a dead letter (`on_dead = proceed`).
     /// Otherwise they wait.
     const PROCEEDS: bool = false;

@@ -12,6 +12,8 @@ pub struct EventDescriptor {
     pub event_version: u16,
     /// Which events are delivered in order with this one.
     pub ordering: OrderingPolicy,
+    /// The Rust name of the field in `ordering = key(field)`.
+    pub key_field: Option<&'static str>,
     /// Former names. Events stored under them are read as this type.
     pub aliases: &'static [&'static str],
     /// Whether the version is unreleased, so its payload may still change.
@@ -36,6 +38,7 @@ impl EventDescriptor {
             event_type: E::EVENT_TYPE,
             event_version: E::EVENT_VERSION,
             ordering: E::ORDERING,
+            key_field: E::KEY_FIELD,
             aliases: E::ALIASES,
             is_draft: E::IS_DRAFT,
             module,

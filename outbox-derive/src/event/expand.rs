@@ -150,6 +150,8 @@ fn ordering_key(field: &Ident) -> TokenStream {
     // A type without `Display` is reported at the field's name in the attribute.
     let key = quote_spanned! {generated_at(field.span())=> __o::field_key(#name, &self.#field) };
     quote! {
+        const KEY_FIELD: __o::Option<&'static str> = __o::Some(#name);
+
         fn ordering_key(&self) -> __o::Option<__o::String> {
             __o::Some(#key)
         }

@@ -18,6 +18,9 @@ mod limits;
 /// The lock file.
 mod lock;
 
+/// Changes of the ordering key.
+mod ordering;
+
 /// The check against serde, with random types and values.
 mod differential;
 

@@ -5,6 +5,7 @@ const _: () = {
         const EVENT_TYPE: &'static str = "orders.order-placed";
         const EVENT_VERSION: u16 = 1;
         const ORDERING: __o::OrderingPolicy = __o::OrderingPolicy::Key;
+        const KEY_FIELD: __o::Option<&'static str> = __o::Some("type");
         fn ordering_key(&self) -> __o::Option<__o::String> {
             __o::Some(__o::field_key("type", &self.r#type))
         }
