@@ -71,6 +71,8 @@ macro_rules! each_case {
             erase::an_aggregate_is_erased_everywhere_once_no_handler_is_owed_its_events,
             erase::a_store_erases_only_what_the_request_allows_under_its_locks,
             erase::an_erasure_by_a_header_stays_within_one_tenant,
+            erase::a_uuid_is_erased_in_each_spelling,
+            erase::an_erasure_fails_if_only_another_spelling_is_stored,
             erase::an_erasure_refuses_a_second_tenant_that_appears_while_it_waits,
             erase::an_erasure_waits_for_owed_events_but_not_behind_a_dead_letter,
             permits::each_handler_gets_permits_at_its_rate,

@@ -170,3 +170,56 @@ pub async fn an_erasure_refuses_a_second_tenant_that_appears_while_it_waits(subj
     assert!(matches!(refused, Err(OperateError::Ambiguous { .. })), "{refused:?}");
     assert_eq!(subject.rows().await.len(), 1);
 }
+
+pub async fn a_uuid_is_erased_in_each_spelling(subject: &impl Subject) {
+    const ID: &str = "0198c0de-7a3b-7c11-9f00-5e1fa11ab0de";
+    const TENANT: &str = "f00dcafe-0000-4000-8000-00000000beef";
+    let spellings = |id: &str| [id.to_owned(), id.to_uppercase(), id.replace('-', "")];
+    let other = ID.replace("0198", "0199");
+    dispatched(subject, &[placed(1).with_aggregate("customer", &other).with_header("customer", &other)])
+        .await;
+    let (capitals, braces) = (ID.to_uppercase(), format!("{{{ID}}}"));
+    for request in [
+        Erase::by_header("customer", &capitals),
+        Erase::by_header("customer", &braces),
+        Erase::by_header("customer", ID).with_header("tenant", &TENANT.to_uppercase()),
+        Erase::new("customer", &capitals),
+    ] {
+        let of = |(id, tenant): (String, String)| {
+            placed(2)
+                .with_aggregate("customer", &id)
+                .with_header("customer", id)
+                .with_header("tenant", tenant)
+        };
+        let events: Vec<_> = spellings(ID).into_iter().zip(spellings(TENANT)).map(of).collect();
+        dispatched(subject, &events).await;
+        assert_eq!(erase(subject, &request).await, (3, vec![]), "{request:?}");
+        assert_eq!(subject.rows().await.len(), 1);
+    }
+}
+
+pub async fn an_erasure_fails_if_only_another_spelling_is_stored(subject: &impl Subject) {
+    const EMAIL: &str = "Jürgen_O\"Neil@x.example";
+    let event = placed(1).with_aggregate("customer", "a7").with_header("email", EMAIL);
+    dispatched(subject, &[event.with_header("tenant", "acme")]).await;
+    for (request, stored) in [
+        (Erase::new("customer", "A7"), "customer/a7"),
+        (Erase::new("Customer", "a7 "), "customer/a7"),
+        (Erase::new("customer", "a7").with_header("tenant", "Acme"), "tenant=acme"),
+        (Erase::by_header("email", &EMAIL.to_lowercase()), "Neil@x.example"),
+        (Erase::by_header("Email", EMAIL), "email="),
+        (Erase::by_header("tenant", "'acme'"), "tenant=acme"),
+    ] {
+        let error = subject.store().erase(&request).await.unwrap_err().to_string();
+        assert!(error.contains("nothing was erased") && error.contains(stored), "{error}");
+    }
+    for request in [
+        Erase::new("order", "a7"),
+        Erase::new("customer", "a7").with_header("tenant", "zeta"),
+        Erase::by_header("tenant", "ac-me"),
+        Erase::by_header("ant", "acme"),
+    ] {
+        assert_eq!(erase(subject, &request).await, (0, vec![]), "{request:?}");
+    }
+    assert_eq!(erase(subject, &Erase::by_header("email", EMAIL)).await, (1, vec![]));
+}

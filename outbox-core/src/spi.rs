@@ -51,9 +51,10 @@ pub use crate::{
     store::{
         Announcement, BLOCKED, BackfillDefinition, Behind, CLOCK_TOLERANCE, ClaimRequest, Claimed, Consent,
         Control, EffectChange, Ended, JUST_CLAIMED, LockedRow, MAX_CANDIDATES, Mark, MarkReport, MarksHeldUp,
-        PermitRequest, Permits, PurgeCursor, PurgePart, Queue, QueuedRow, Rate, Registry, RegistryUpdate,
-        Renewal, RenewalReport, RetryFailing, RetryReport, ScheduleAdvance, ScheduleCursors, Selection,
-        WITHOUT_TURN, catch_up, delivery, shown_as_uncertain, with_time_limit,
+        PermitRequest, Permits, PurgeCursor, PurgePart, Queue, QueuedRow, RAISED_AGGREGATE_HEADER,
+        RAISED_HEADER_PREFIX, Rate, Registry, RegistryUpdate, Renewal, RenewalReport, RetryFailing,
+        RetryReport, ScheduleAdvance, ScheduleCursors, Selection, WITHOUT_TURN, catch_up, delivery,
+        shown_as_uncertain, with_time_limit,
     },
     time_span::{exact_span, span},
     tuning::{MANY_ROUTES, MAX_LOOKS, MAX_RUN, MAX_WINDOW, STORE_TIMEOUT},

@@ -89,6 +89,10 @@ impl<S: InboundStore + Clone, E: Endpoints> Webhooks<S, E> {
     where
         F: Future<Output = Result<Outgoing, PublishError>> + Send + 'static,
     {
+        let encode = move |event: Outgoing| {
+            let keep = request::keep_for_erasure(&event);
+            futures_util::TryFutureExt::map_ok(encode(event), keep)
+        };
         Self { publication: self.publication.encode(encode), ..self }
     }
 

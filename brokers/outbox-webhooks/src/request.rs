@@ -4,7 +4,7 @@ use chrono::{SecondsFormat, Utc};
 use outbox_core::{
     DecodeError, Envelope, EventName, MessageContext, MessageId, OrderingPolicy, OutboxEvent,
     publish::Outgoing,
-    spi::{MAX_HEADERS_BYTES, outgoing},
+    spi::{MAX_HEADERS_BYTES, RAISED_AGGREGATE_HEADER, RAISED_HEADER_PREFIX, outgoing},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -22,6 +22,8 @@ pub(crate) const ID: &str = "webhook-id";
 pub(crate) const EVENT: &str = "webhook-event";
 /// The name of the row header that holds the row's creation time, in Unix seconds.
 const SINCE: &str = "webhook-since";
+/// The name of the row header that holds the subject by which `encode` has replaced the aggregate.
+const SUBJECT: &str = "webhook-subject";
 
 /// The event `outbox.webhook`: a request to one endpoint. Use this type to give webhook requests their own retry
 /// policy.
@@ -43,6 +45,24 @@ impl OutboxEvent for WebhookRequest {
     }
 }
 
+/// Returns a function that adds to an encoded event what `encode` has removed or replaced of `raised`, so that an erasure finds its
+/// requests. No endpoint gets these headers.
+pub(crate) fn keep_for_erasure(raised: &Outgoing) -> impl FnOnce(Outgoing) -> Outgoing + use<> {
+    let (subject, mut headers) = (raised.attributes.get("subject").cloned(), raised.headers.clone());
+    move |mut event| {
+        headers.retain(|name, value| event.headers.get(name) != Some(&*value));
+        event.headers.extend(
+            headers.into_iter().map(|(name, value)| (format!("{RAISED_HEADER_PREFIX}{name}"), value)),
+        );
+        let sent = event.attributes.get("subject").filter(|sent| sent.contains('/'));
+        if let Some(subject) = subject.filter(|subject| Some(subject) != sent) {
+            event.headers.insert(RAISED_AGGREGATE_HEADER.to_owned(), subject);
+            event.headers.extend(sent.map(|sent| (SUBJECT.to_owned(), sent.clone())));
+        }
+        event
+    }
+}
+
 /// Builds the outbox row for sending `event` to one endpoint. The row copies the event's aggregate, headers and
 /// correlation id, so filters on these find both the event and the row. The row's message id is deterministic, so a
 /// retry stores no duplicate.
@@ -51,6 +71,8 @@ pub(crate) fn row(event: &Outgoing, endpoint: &str) -> Outgoing {
     row.key = event.key.as_ref().map(|key| key_prefix(endpoint) + key);
     row.attributes.retain(|name, _| !["source", "partitionkey"].contains(name));
     row.attributes.entry("correlationid").or_insert_with(|| event.message_id.to_string());
+    row.attributes
+        .extend(event.headers.get(RAISED_AGGREGATE_HEADER).map(|raised| ("subject", raised.clone())));
     // An empty attribute counts as unset, and keeps a header such as `ce_subject` from being read in its place.
     for name in ["partitionkey", "sequence", "subject"] {
         row.attributes.entry(name).or_default();
@@ -83,6 +105,7 @@ pub(crate) fn event(row: &MessageContext, endpoint: &str) -> Option<Outgoing> {
     let mut event = outgoing(row, DESTINATION.to_owned(), key.map(str::to_owned));
     event.headers.retain(|header, _| ![ENDPOINT, ID, EVENT, SINCE].contains(&header.as_str()));
     event.attributes.remove("causationid");
+    event.attributes.extend(subject(row).map(|subject| ("subject", subject)));
     if row.correlation_id() == row.header(ID) {
         event.attributes.remove("correlationid");
     }
@@ -94,7 +117,7 @@ pub(crate) fn event(row: &MessageContext, endpoint: &str) -> Option<Outgoing> {
 
 /// Drops the largest headers inherited from the event until all headers of the row fit into their column.
 fn trim_headers(row: &mut Outgoing) {
-    let required = [ENDPOINT, ID, EVENT, SINCE, Envelope::NUMBER_HEADER];
+    let required = [ENDPOINT, ID, EVENT, SINCE, SUBJECT, RAISED_AGGREGATE_HEADER, Envelope::NUMBER_HEADER];
     while serde_json::to_vec(&row.headers).is_ok_and(|json| json.len() > MAX_HEADERS_BYTES) {
         let optional = row.headers.iter().filter(|(name, _)| !required.contains(&name.as_str()));
         let largest = optional.max_by_key(|(name, value)| name.len() + value.len());
@@ -111,12 +134,15 @@ pub(crate) fn age(row: &MessageContext) -> Duration {
     })
 }
 
+fn subject(row: &MessageContext) -> Option<String> {
+    let aggregate = row.aggregate_type().zip(row.aggregate_id()).map(|(kind, id)| format!("{kind}/{id}"));
+    aggregate.or_else(|| row.header(SUBJECT).map(str::to_owned))
+}
+
 /// Builds the request body in the format that Standard Webhooks recommends. The stored payload is embedded unchanged.
 pub(crate) fn body(row: &MessageContext) -> String {
     let timestamp = row.occurred_at().to_rfc3339_opts(SecondsFormat::Micros, true);
-    let subject =
-        row.aggregate_type().zip(row.aggregate_id()).map(|(kind, id)| json!(format!("{kind}/{id}")));
-    let subject = subject.map_or_default(|subject| format!(",\"subject\":{subject}"));
+    let subject = subject(row).map_or_default(|subject| format!(",\"subject\":{}", json!(subject)));
     let number = row.event_number().map_or_default(|number| format!(",\"event_number\":{number}"));
     format!(
         "{{\"type\":{},\"timestamp\":\"{timestamp}\"{subject}{number},\"data\":{}}}",

@@ -39,7 +39,7 @@ pub(super) async fn run(context: &mut Context<'_>, args: &args::Erase) -> Result
         return Err(OperateError::Incomplete(Box::new(report)).into());
     }
     if report.matches == 0 {
-        warn_of_no_match(context, args, &report);
+        warn_of_no_match(context, args);
     }
     Ok(Exit::Success)
 }
@@ -105,8 +105,8 @@ fn left_rows(left: &[KeptRow]) -> String {
     format!("\n{}{more}", table.without_empty("HANDLER").text())
 }
 
-/// Warns that no event matches, and suggests close matches. A typo would otherwise look like a customer without data.
-fn warn_of_no_match(context: &mut Context<'_>, args: &args::Erase, report: &EraseReport) {
+/// Warns that no event matches. A typo would otherwise look like a customer without data.
+fn warn_of_no_match(context: &mut Context<'_>, args: &args::Erase) {
     context.console.print_error(&format!(
         "warning: no stored event has {:?}; names and values must match exactly, including their case",
         selection(args)
@@ -116,9 +116,6 @@ fn warn_of_no_match(context: &mut Context<'_>, args: &args::Erase, report: &Eras
         "aggregate",
         args.aggregate.iter().flat_map(|both| both.splitn(2, '/')),
     );
-    for close in &report.close_matches {
-        context.console.print_error(&format!("did you mean {close:?}?"));
-    }
 }
 
 fn to_json(report: &EraseReport, dry_run: bool) -> Value {

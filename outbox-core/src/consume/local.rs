@@ -4,6 +4,7 @@ use super::{PositionChange, Received, local_filter::Filter, store::InboundStore}
 use crate::{
     publish::{DestinationProblem, Order, Outgoing, PublishError, Publisher},
     raise::Envelope,
+    store::RAISED_AGGREGATE_HEADER,
     wake::wake_relays_of,
 };
 use parking_lot::Mutex;
@@ -86,6 +87,7 @@ impl<S: InboundStore + Clone> Publisher for LocalPublisher<S> {
             event.aggregate_id = Some(id.to_owned());
             event.check().map_err(PublishError::rejected)?;
         }
+        event.aggregate_type.take_if(|_| event.headers.contains_key(RAISED_AGGREGATE_HEADER));
         let (done, mut result) = oneshot::channel();
         self.waiting.lock().push(Waiting { event, done });
         // The first of several calls stores the messages of all. It holds the lock until it has sent their results.

@@ -1,7 +1,7 @@
 //! What an erasure has deleted, and what it has left.
 
 use crate::row::RowId;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// The result of [`erase`](crate::OutboxOperator::erase).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -9,9 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct EraseReport {
     /// The number of events that matched when the erasure began. Zero can mean a mistyped id.
     pub matches: u64,
-    /// If nothing matched: the stored aggregates, as `type/id`, that differ from the selected one by case, by surrounding white
-    /// space, or by a typo in the type.
-    pub close_matches: BTreeSet<String>,
     /// The number of events that are deleted.
     pub events: u64,
     /// The number of deleted events that were scheduled, or a dead letter for at least one handler.
@@ -60,7 +57,7 @@ pub enum KeptReason {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ReceivedMatches {
-    /// The number of events, or `None` if the login may not read these tables.
+    /// The number of events, or `None` if the login may not read these tables, or row-level security applies to it.
     pub events: Option<u64>,
     /// The `outbox` command that erases them.
     pub command: String,
@@ -84,7 +81,7 @@ impl EraseReport {
         });
         let received = self.received.iter().map(|ReceivedMatches { events, command }| match events {
             Some(events) => format!("Received events that match: {events}; run `{command}`"),
-            None => format!("This login may not read the received events; run `{command}` with one that may"),
+            None => format!("This login may not read the received events, or row-level security can hide some; run `{command}` with one that may"),
         });
         own.chain(received).collect::<Vec<_>>().join(". ")
     }

@@ -202,6 +202,14 @@ pub enum OperateError {
         /// The first ten of its values.
         values: Vec<String>,
     },
+    /// No event matches an erasure, but one differs from its conditions only in case, in surrounding white space or by a plural.
+    #[error(
+        "nothing was erased, because names and values must match exactly, including their case. If this is the same person, repeat it as `{stored}`"
+    )]
+    Misspelled {
+        /// The arguments of the `outbox` command that select that event.
+        stored: String,
+    },
     /// An erasure has deleted what it could, and matching events stay. The report lists them.
     #[error("the erasure is incomplete. {}", .0.remedies())]
     Incomplete(Box<EraseReport>),

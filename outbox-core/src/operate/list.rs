@@ -75,6 +75,10 @@ pub struct ListFilter {
     /// Unless it is empty, only the rows of aggregates with one of these ids. A store may ignore spaces at their ends.
     #[doc(hidden)]
     pub aggregate_ids: Vec<String>,
+    /// The rows with this header, whatever its case, its hyphens and its surroundings are, also if its name has a prefix. A store may
+    /// return further rows.
+    #[doc(hidden)]
+    pub similar_header: Option<HeaderFilter>,
     /// Only rows that were dispatched or became dead at this time or later (database clock).
     #[doc(hidden)]
     pub finished_since: Option<DateTime<Utc>>,

@@ -202,10 +202,16 @@ pub trait OutboxOperator: OutboxStore {
     /// # Errors
     ///
     /// [`OperateError::Incomplete`] if matching events stay, also among the received events; a dry run returns that report as `Ok`.
-    /// [`OperateError::Ambiguous`], [`OperateError::Selection`], [`OperateError::Text`]. After the store's error, some events may be
-    /// deleted; repeat the call.
+    /// [`OperateError::Ambiguous`], [`OperateError::Misspelled`], [`OperateError::Selection`], [`OperateError::Text`]. The store's
+    /// error if row-level security can hide rows. After another error of the store, some events may be deleted; repeat the call.
     async fn erase(&self, request: &Erase<'_>) -> Result<EraseReport, OperateError> {
         erase::erase(self, request).await
+    }
+
+    /// Fails with [`StoreErrorKind::Denied`](crate::StoreErrorKind::Denied) if the database can silently hide rows from an erasure.
+    #[doc(hidden)]
+    async fn check_erasure(&self) -> Result<(), StoreError> {
+        Ok(())
     }
 
     /// Locks all rows of these messages, and deletes those that `Erase::erasable` returns, with their failed attempts and receipts.

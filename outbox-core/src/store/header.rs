@@ -56,6 +56,14 @@ impl HeaderFilter {
     }
 }
 
+/// The header with the `type/id` of a webhook request's event, if `encode` has removed or replaced the attribute `subject`.
+///
+/// Such a row has only the aggregate's id in its columns. An erasure finds it by that id, and no relay sends it as the subject.
+pub const RAISED_AGGREGATE_HEADER: &str = "outbox-aggregate";
+
+/// The prefix under which a webhook request keeps each header that `encode` has removed or replaced, for erasures.
+pub const RAISED_HEADER_PREFIX: &str = "outbox-raised-";
+
 /// Whether a header names an event's tenant, or the source of a received event. Ids are unique only within those.
 ///
 /// Besides `tenant`, it recognises spellings such as `tenant_id`, `X-Tenant-Id` and a CloudEvent's `ce_tenantid`.

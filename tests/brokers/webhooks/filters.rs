@@ -4,6 +4,7 @@ use super::{Server, local, relay, status, stored, try_once};
 use outbox_core::{
     OutboxOperator, Status,
     operate::{Erase, HeaderFilter, ListFilter, ListRequest, OperateError, Pause},
+    publish::Outgoing,
     spi::MAX_HEADERS_BYTES,
 };
 use outbox_seaorm::SeaOrmStore;
@@ -12,8 +13,12 @@ use outbox_tests::{
     wait::until,
 };
 use outbox_webhooks::SEND;
+use sea_orm::ConnectionTrait;
 
-for_each_database!(the_filters_for_a_customer_cover_its_waiting_requests);
+for_each_database!(
+    the_filters_for_a_customer_cover_its_waiting_requests,
+    an_erasure_finds_requests_whatever_encode_has_removed_or_replaced,
+);
 
 async fn the_filters_for_a_customer_cover_its_waiting_requests(database: &TestDatabase) {
     let server = Server::start(|_, _| status(200)).await;
@@ -56,6 +61,52 @@ async fn the_filters_for_a_customer_cover_its_waiting_requests(database: &TestDa
 
     assert_eq!(store.erase(&Erase::by_header("tenant", "acme")).await.unwrap().events, 1);
     assert_eq!(database.count("outbox").await, 2);
+}
+
+async fn an_erasure_finds_requests_whatever_encode_has_removed_or_replaced(database: &TestDatabase) {
+    let store = SeaOrmStore::new(database.db.clone());
+    let requests = [
+        Erase::new("crm/customer", "7").with_header("tenant", "acme"),
+        Erase::by_header("customer", "7").with_header("tenant", "acme"),
+    ];
+    for (subject, request) in [None, Some("client/x")]
+        .into_iter()
+        .flat_map(|subject| requests.iter().map(move |request| (subject, request)))
+    {
+        let encode = move |mut event: Outgoing| async move {
+            event.attributes.remove("subject");
+            event.attributes.extend(subject.map(|subject| ("subject", subject.to_owned())));
+            event.headers.remove("customer");
+            event.headers.insert("tenant".to_owned(), "public".to_owned());
+            Ok(event)
+        };
+        let events = ["7", "8"].map(|id| {
+            numbered(1)
+                .with_aggregate("crm/customer", id)
+                .with_header("customer", id)
+                .with_header("tenant", "acme")
+        });
+        append(&database.db, &events).await;
+        // The retry restores the event from its request.
+        let server = Server::start(|_, earlier| status(if earlier == 0 { 500 } else { 200 })).await;
+        let running = Running::start(relay(&store, local(&store, server.table(&["a"])).encode(encode)));
+        until("all are sent", async || database.count("outbox WHERE status = 'dispatched'").await == 4).await;
+        running.stop().await;
+        assert!(server.of("a").iter().all(|sent| sent.json()["subject"].as_str() == subject));
+        // Earlier releases send a stored type and id as the subject.
+        let revealing = "outbox WHERE event_type = 'outbox.webhook' AND aggregate_type = 'crm/customer'";
+        assert_eq!(database.count(revealing).await, 0);
+
+        // A request can outlive its event.
+        database
+            .db
+            .execute_unprepared("DELETE FROM outbox WHERE event_type <> 'outbox.webhook'")
+            .await
+            .unwrap();
+        assert_eq!(store.erase(request).await.unwrap().events, 1, "{request:?}");
+        assert_eq!(store.erase(&Erase::new("crm/customer", "8")).await.unwrap().events, 1);
+        assert_eq!(database.count("outbox").await, 0);
+    }
 }
 
 #[tokio::test]

@@ -119,6 +119,7 @@ with_role! {
     operator: publish_again(request: &PublishAgain<'_>, by: &str, reason: Option<&str>) -> Result<u64, OperateError>;
     operator: catch_up(request: &CatchUp<'_>, by: &str, reason: Option<&str>) -> Result<CatchUpReport, OperateError>;
     operator: erase(request: &Erase<'_>) -> Result<EraseReport, OperateError>;
+    operator: check_erasure() -> Result<(), StoreError>;
     operator: erase_messages(request: &Erase<'_>, messages: &[MessageId]) -> Result<u64, StoreError>;
     operator: received_events() -> Result<Option<Box<dyn OutboxOperator>>, StoreError>;
     operator: retire(handler: &str, event: Option<&str>, by: &str) -> Result<u64, OperateError>;

@@ -71,7 +71,7 @@ async fn an_erasure_scans_once_and_not_at_all_with_the_suggested_index(database:
     let scan = reads_of(database, 1, async |store, _| {
         let mut request = Erase::new("customer", "ann");
         request.dry_run = true;
-        assert_eq!(Vec::from_iter(store.erase(&request).await.unwrap().close_matches), ["customer/ANN"]);
+        assert!(store.erase(&request).await.unwrap_err().to_string().contains("customer/ANN"));
     })
     .await;
     let with_match = erase("ANN").await;

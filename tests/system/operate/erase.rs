@@ -5,7 +5,7 @@ use outbox_seaorm::{
 };
 use outbox_tests::{
     command::{Finished, outbox, outbox_at},
-    database::TestDatabase,
+    database::{Backend, TestDatabase},
     events::{OrderPlaced, placed},
     for_each_database,
     handed_over::{deliveries, handed_over, pass_until, relay, shop},
@@ -30,6 +30,9 @@ for_each_database! {
     received_events_are_reported_with_their_command,
     the_store_of_the_options_checks_their_tables_of_received_events on [sqlite],
     a_login_that_may_not_read_the_received_events_is_told_so on [postgres], // MySQL hides whether they exist.
+    a_policy_on_any_table_of_an_erasure_fails_it_before_it_deletes on [postgres], // The others have no policies.
+    a_trigger_that_keeps_a_row_fails_the_erasure on [sqlite, postgres], // MySQL's triggers can't.
+    another_spelling_among_the_received_events_fails_the_erasure,
     a_message_with_an_unreadable_row_stays on [sqlite], // The others reject such a value.
 }
 
@@ -237,4 +240,58 @@ async fn a_message_with_an_unreadable_row_stays(database: &TestDatabase) {
     database.db.execute_unprepared("UPDATE outbox_deliveries SET occurred_at = 'never'").await.unwrap();
     erase(database, "--aggregate customer/3 --yes").await.failed(1, "can't be read");
     assert_eq!(database.count("outbox").await, 3);
+}
+
+async fn a_policy_on_any_table_of_an_erasure_fails_it_before_it_deletes(database: &TestDatabase) {
+    let logins = Logins::create(database).await;
+    let execute = async |sql: &str| database.db.execute_unprepared(sql).await.unwrap();
+    let url = logins.url("operator");
+    let erase = async |flag| outbox_at(&url, &["erase", "--aggregate", "customer/7", flag]).await;
+    deliver(database, &[of_customer(1)]).await;
+    for table in ["", "_attempts", "_deliveries", "_delivery_attempts", "_effects", "_lanes", "_control"] {
+        execute(&format!("ALTER TABLE outbox{table} ENABLE ROW LEVEL SECURITY")).await;
+        execute(&format!("CREATE POLICY tenant ON outbox{table} USING (current_user = 'acme')")).await;
+        let refused =
+            erase("--yes").await.failed(3, "row-level security").failed(3, &format!("ON outbox{table} "));
+        execute(refused.err.split('`').nth(1).unwrap()).await;
+    }
+    for command in ["SELECT", "UPDATE", "DELETE"] {
+        execute(&format!("CREATE POLICY narrow ON outbox AS RESTRICTIVE FOR {command} USING (id < 0)")).await;
+        erase("--dry-run").await.failed(3, "row-level security");
+        execute("DROP POLICY narrow ON outbox").await;
+    }
+    assert_eq!(database.count("outbox").await, 1);
+    erase("--yes").await.success();
+    assert_eq!(database.count("outbox").await, 0);
+
+    TableNames::new().prefix("in_").migrate(&database.db).await.unwrap();
+    execute(&format!("GRANT SELECT ON ALL TABLES IN SCHEMA public TO {}", logins.login("operator"))).await;
+    erase("--yes").await.success();
+    execute("ALTER TABLE in_outbox ENABLE ROW LEVEL SECURITY").await;
+    erase("--yes").await.failed(1, "row-level security").failed(1, "--prefix in_");
+    // No policy applies to the owner.
+    outbox(database, &["erase", "--aggregate", "customer/7", "--yes"]).await.success();
+    logins.drop().await;
+}
+
+async fn a_trigger_that_keeps_a_row_fails_the_erasure(database: &TestDatabase) {
+    deliver(database, &[of_customer(1)]).await;
+    let keep = if database.backend == Backend::Postgres {
+        "UPDATE outbox SET finished_at = '2020-01-01';
+         CREATE FUNCTION keep() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
+         CREATE TRIGGER keep BEFORE DELETE ON outbox FOR EACH ROW EXECUTE FUNCTION keep()"
+    } else {
+        "CREATE TRIGGER keep BEFORE DELETE ON outbox BEGIN SELECT RAISE(IGNORE); END"
+    };
+    database.db.execute_unprepared(keep).await.unwrap();
+    erase(database, "--aggregate customer/7 --yes").await.failed(3, "a trigger or a rule");
+}
+
+async fn another_spelling_among_the_received_events_fails_the_erasure(database: &TestDatabase) {
+    const RECEIVED: TableNames = TableNames::new().prefix("in_");
+    RECEIVED.migrate(&database.db).await.unwrap();
+    let tx = database.db.begin().await.unwrap();
+    RECEIVED.outbox().append_envelopes(&tx, &[placed(1).with_header("customer", "a7")]).await.unwrap();
+    tx.commit().await.unwrap();
+    erase(database, "--header customer=A7 --yes").await.failed(1, "--header customer=a7");
 }

@@ -13,7 +13,7 @@ use sea_orm::ConnectionTrait;
 
 for_each_database! {
     an_open_circuit_copies_no_error_and_the_outage_still_shows_its_cause,
-    erase_warns_and_suggests_if_nothing_matches,
+    erase_fails_for_a_similar_spelling_and_warns_if_nothing_matches,
 }
 
 fn of_customers(count: i32) -> Vec<Envelope> {
@@ -71,23 +71,19 @@ async fn the_error_of_a_batch_is_stored_only_if_its_events_have_one_aggregate() 
     }
 }
 
-async fn erase_warns_and_suggests_if_nothing_matches(database: &TestDatabase) {
+async fn erase_fails_for_a_similar_spelling_and_warns_if_nothing_matches(database: &TestDatabase) {
     append(&database.db, &["customer", "order"].map(|kind| placed(1).with_aggregate(kind, "a7"))).await;
     for (typed, flag) in [
         ("Customer/a7", "--yes"),
-        ("customers/A7", "--dry-run"),
+        ("customers/A7", "--yes"),
         (" customer/ a7", "--json"),
-        ("customer/a7\r", "--yes"),
+        ("customer/a7\r", "--dry-run"),
     ] {
-        let warning = outbox(database, &["erase", "--aggregate", typed, flag]).await.success().err;
-        assert!(
-            warning.contains("warning: no stored event")
-                && warning.contains(r#"did you mean "customer/a7"?"#),
-            "{warning}"
-        );
-        assert_eq!(warning.contains("white space"), typed != typed.trim(), "{warning}");
-        assert!(!warning.contains("order/"), "{warning}");
+        let refused = outbox(database, &["erase", "--aggregate", typed, flag]).await;
+        assert!(!refused.failed(1, "--aggregate customer/a7`").err.contains("order/"));
     }
+    let warning = outbox(database, &["erase", "--aggregate", "client/a7 ", "--yes"]).await.success().err;
+    assert!(warning.contains("warning: no stored event") && warning.contains("white space"), "{warning}");
     assert!(
         outbox(database, &["list", "--aggregate", "customer/ a7"])
             .await

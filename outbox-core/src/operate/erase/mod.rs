@@ -1,13 +1,14 @@
 //! Deletes the events about one person, without losing work that handlers are still owed.
 //!
-//! An erasure repeats these steps until nothing more can be deleted:
+//! An erasure first checks that the database hides no rows from it. It then repeats these steps until nothing more can be deleted:
 //!
 //! 1. search both tables for the selected rows, and refuse if they belong to several tenants or sources;
 //! 2. let the store delete the messages that no row holds back. It decides that again, under its locks;
 //! 3. wait for the owed messages, if the request allows it. Their handlers can store further matches, such as webhook requests.
 //!
-//! Then it counts the matches among the received events.
+//! Finally it counts the matches among the received events. If nothing has matched but a similar spelling is stored, it fails.
 
+mod identity;
 mod request;
 mod scan;
 
@@ -47,6 +48,7 @@ pub(super) async fn erase<S: OutboxOperator + ?Sized>(
     request: &Erase<'_>,
 ) -> Result<EraseReport, OperateError> {
     request.check()?;
+    store.check_erasure().await?;
     let mut erasure = Erasure {
         store,
         request,
@@ -57,9 +59,7 @@ pub(super) async fn erase<S: OutboxOperator + ?Sized>(
     };
     let mut scanned = erasure.scan(None).await?;
     let mut report = EraseReport { matches: scanned.count(), ..EraseReport::default() };
-    if report.matches == 0 {
-        report.close_matches = std::mem::take(&mut scanned.close_matches);
-    }
+    let mut other_spelling = scanned.other_spelling.take();
     if request.dry_run {
         let (undelivered, finished) = scanned.deletable();
         report.undelivered = undelivered.len() as u64;
@@ -68,7 +68,10 @@ pub(super) async fn erase<S: OutboxOperator + ?Sized>(
         scanned = erasure.delete_and_wait(scanned, &mut report).await?;
     }
     report.left = scanned.into_left(!request.dry_run);
-    report.received = erasure.received().await?;
+    report.received = erasure.received(&mut other_spelling).await?;
+    if let Some(stored) = other_spelling.filter(|_| report.matches == 0 && report.received.is_none()) {
+        return Err(OperateError::Misspelled { stored });
+    }
     if request.dry_run || report.is_complete() {
         Ok(report)
     } else {
@@ -185,10 +188,21 @@ impl<S: OutboxOperator + ?Sized> Erasure<'_, S> {
         Ok(())
     }
 
-    async fn received(&self) -> Result<Option<ReceivedMatches>, StoreError> {
+    /// Counts the matches among the received events, and sets `other_spelling` if they have one.
+    async fn received(
+        &self,
+        other_spelling: &mut Option<String>,
+    ) -> Result<Option<ReceivedMatches>, StoreError> {
         let Some(received) = self.store.received_events().await? else { return Ok(None) };
-        let events = match Scanned::read(&*received, self.request, self.now).await {
-            Ok(scanned) => Some(scanned.count()),
+        let scan = async {
+            received.check_erasure().await?;
+            Scanned::read(&*received, self.request, self.now).await
+        };
+        let events = match scan.await {
+            Ok(mut scanned) => {
+                *other_spelling = other_spelling.take().or(scanned.other_spelling.take());
+                Some(scanned.count())
+            }
             Err(error) if error.kind() == StoreErrorKind::Denied => None,
             Err(error) => return Err(error),
         };

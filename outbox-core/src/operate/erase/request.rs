@@ -1,5 +1,6 @@
 //! What an erasure selects, and which of the selected rows it may delete.
 
+use super::identity::{Headers, aggregate_of, headers_of, is_same, is_similar, spellings};
 use crate::{
     event::{MAX_AGGREGATE_ID_BYTES, MAX_AGGREGATE_TYPE_BYTES, aggregate_key},
     operate::{KeptReason, ListFilter, ListedRow, OperateError},
@@ -8,13 +9,10 @@ use crate::{
     store::{HeaderFilter, delivery::Table, is_owner_header},
 };
 use chrono::{DateTime, Utc};
-use serde_json::Value;
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
 
-/// The events that [`erase`](crate::OutboxOperator::erase) deletes. All conditions must match.
+/// The events that [`erase`](crate::OutboxOperator::erase) deletes. All conditions must match exactly, except that
+/// a UUID also matches in capitals or without hyphens.
 ///
 /// ```
 /// # use outbox_core as outbox_seaorm;
@@ -129,9 +127,8 @@ impl<'a> Erase<'a> {
     /// Returns the filter of the scan. It selects more rows than [`fate`](Self::fate) does.
     pub(super) fn filter(&self) -> ListFilter {
         ListFilter {
-            aggregate_type: self.aggregate.map(|(aggregate_type, _)| aggregate_type.to_owned()),
-            aggregate_id: self.aggregate.map(|(_, aggregate_id)| aggregate_id.to_owned()),
-            header: self.main_header().cloned(),
+            aggregate_ids: self.aggregate.into_iter().flat_map(|(_, id)| spellings(id)).collect(),
+            similar_header: self.main_header().cloned(),
             ..ListFilter::default()
         }
     }
@@ -144,15 +141,34 @@ impl<'a> Erase<'a> {
         format!("erase{}", aggregate.into_iter().chain(headers).collect::<String>())
     }
 
+    /// Whether a row meets the conditions, if `matches` compares names and values. It may lack the headers that only narrow them.
+    fn selects(&self, row: &ListedRow, headers: &Headers, matches: fn(&str, &str) -> bool) -> bool {
+        let is_aggregate = |(kind, id)| {
+            aggregate_of(row, headers).is_some_and(|stored| matches(stored.0, kind) && matches(stored.1, id))
+        };
+        let has = |header: &HeaderFilter| match headers.iter().find(|(name, _)| matches(name, header.name()))
+        {
+            Some((_, value)) => matches(value, header.value()),
+            None => self.main_header() != Some(header),
+        };
+        self.aggregate.is_none_or(is_aggregate) && self.headers.iter().all(has)
+    }
+
+    /// Returns the [arguments](Self::arguments) that select a row whose names or values are only similar to the conditions.
+    pub(super) fn as_stored(&self, row: &ListedRow) -> Option<String> {
+        let headers = headers_of(row);
+        let is_wanted = |name: &str| self.headers.iter().any(|header| is_similar(name, header.name()));
+        let stored = headers.iter().filter(|(name, _)| is_wanted(name));
+        let stored = stored.map(|(name, value)| HeaderFilter::new(name, value)).collect();
+        let request = Erase::selecting(self.aggregate.and(aggregate_of(row, &headers)), stored);
+        self.selects(row, &headers, is_similar).then(|| request.arguments())
+    }
+
     /// Decides what happens to a row that was listed with its headers. Returns `None` if the row isn't selected.
     pub(super) fn fate(&self, row: &ListedRow, now: DateTime<Utc>) -> Option<Fate> {
         let headers = headers_of(row);
-        let aggregate = row.aggregate_type.as_deref().zip(row.aggregate_id.as_deref());
         let is_missing = |header: &HeaderFilter| !headers.contains_key(header.name());
-        let is_selected = self.aggregate.is_none_or(|wanted| aggregate == Some(wanted))
-            && self.main_header().is_none_or(|header| header.matches(&headers))
-            && self.headers.iter().all(|header| header.matches(&headers) || is_missing(header));
-        if !is_selected {
+        if !self.selects(row, &headers, is_same) {
             return None;
         }
         Some(match open_state(row, now) {
@@ -197,16 +213,4 @@ pub(super) fn open_state(row: &ListedRow, now: DateTime<Utc>) -> Option<KeptReas
         Some(_) => Some(KeptReason::Owed),
         None => Some(KeptReason::Unreadable),
     }
-}
-
-/// Parses the headers of a row. A trigger can have stored a value that isn't a string, such as the number of a tenant.
-pub(super) fn headers_of(row: &ListedRow) -> BTreeMap<String, String> {
-    let json = row.contents.as_ref().map_or("", |contents| &contents.headers);
-    let headers: BTreeMap<String, Value> = serde_json::from_str(json).unwrap_or_default();
-    let text = |(name, value)| match value {
-        Value::Null => None,
-        Value::String(text) => Some((name, text)),
-        other => Some((name, other.to_string())),
-    };
-    headers.into_iter().filter_map(text).collect()
 }

@@ -2,9 +2,12 @@
 //!
 //! Only the first search reads all rows. A row that it couldn't see is still unfinished or was finished since, and indexes find both.
 
-use super::request::{Erase, Fate, headers_of};
+use super::{
+    identity::{canonical, headers_of},
+    request::{Erase, Fate},
+};
 use crate::{
-    event::{MessageId, aggregate_key},
+    event::MessageId,
     operate::{
         KeptReason, KeptRow, ListFilter, ListPage, ListRequest, ListedRow, OutboxOperator, StateFilter,
     },
@@ -22,9 +25,6 @@ const MAX_REREAD_MESSAGES: usize = 200;
 /// How long before its commit a row can have been marked as finished.
 const COMMIT_MARGIN: TimeDelta = TimeDelta::minutes(1);
 
-/// The largest edit distance at which a stored aggregate type is suggested as a correction of the requested type.
-const MAX_TYPOS: usize = 2;
-
 /// A row that an erasure selects.
 struct SelectedRow {
     shown: KeptRow,
@@ -40,8 +40,8 @@ pub(super) struct Scanned {
     unreadable: Vec<KeptRow>,
     /// The values of each header that names a tenant or a source.
     pub(super) owners: BTreeMap<String, BTreeSet<String>>,
-    /// The stored aggregates that resemble the selected one.
-    pub(super) close_matches: BTreeSet<String>,
+    /// The arguments that would select a row which is only spelled similarly.
+    pub(super) other_spelling: Option<String>,
 }
 
 impl Scanned {
@@ -51,17 +51,13 @@ impl Scanned {
         request: &Erase<'_>,
         now: DateTime<Utc>,
     ) -> Result<Self, StoreError> {
-        if let Some((_, id)) = request.aggregate() {
-            let aggregate_ids = Vec::from_iter(&spellings(id) | &BTreeSet::from([id.to_owned()]));
-            let scanned =
-                Self::of(store, request, now, [ListFilter { aggregate_ids, ..ListFilter::default() }])
-                    .await?;
-            // An unreadable row can be that of another aggregate.
-            if scanned.unreadable.is_empty() {
-                return Ok(scanned);
-            }
+        let mut scanned = Self::of(store, request, now, [request.filter()]).await?;
+        // An unreadable row can be that of another aggregate.
+        if let Some((kind, _)) = request.aggregate().filter(|_| !scanned.unreadable.is_empty()) {
+            let of_type = ListFilter { aggregate_type: Some(kind.to_owned()), ..request.filter() };
+            scanned.unreadable = Self::of(store, request, now, [of_type]).await?.unreadable;
         }
-        Self::of(store, request, now, [request.filter()]).await
+        Ok(scanned)
     }
 
     /// Reads the current state of the rows of this search, except for `deleted` messages, and the rows that were stored after
@@ -84,7 +80,7 @@ impl Scanned {
             || !self.unreadable.is_empty()
             || !recent.unreadable.is_empty()
         {
-            return Self::of(store, request, now, [request.filter()]).await;
+            return Self::read(store, request, now).await;
         }
         let filters: Vec<_> =
             messages.into_iter().map(|id| ListFilter { message_id: Some(id), ..request.filter() }).collect();
@@ -122,9 +118,10 @@ impl Scanned {
 
     fn add_page(&mut self, page: ListPage, request: &Erase<'_>, now: DateTime<Utc>) {
         for row in page.rows {
-            match request.fate(&row, now) {
-                Some(fate) => self.add(row, fate),
-                None => self.close_matches.extend(close_match(request, &row)),
+            if let Some(fate) = request.fate(&row, now) {
+                self.add(row, fate);
+            } else if self.other_spelling.is_none() {
+                self.other_spelling = request.as_stored(&row);
             }
         }
         let reason = KeptReason::Unreadable;
@@ -139,7 +136,7 @@ impl Scanned {
             Fate::Delete { .. } => KeptReason::Recent,
         };
         for (name, value) in headers_of(&row).into_iter().filter(|(name, _)| is_owner_header(name)) {
-            self.owners.entry(name).or_default().insert(value);
+            self.owners.entry(name).or_default().insert(canonical(&value));
         }
         let shown = KeptRow { id: row.id, event: Some(row.event_name()), handler: row.handler, reason };
         self.rows.push(SelectedRow { shown, message: row.message_id, ordering_key: row.ordering_key, fate });
@@ -199,28 +196,4 @@ impl Scanned {
         };
         self.rows.into_iter().filter(is_left).map(|row| row.shown).chain(self.unreadable).collect()
     }
-}
-
-/// Returns the aggregate of a row as `type/id`, if it differs from the selected one by case, by surrounding white space, or by a
-/// typo in the type.
-fn close_match(request: &Erase<'_>, row: &ListedRow) -> Option<String> {
-    let wanted = request.aggregate()?;
-    let stored = row.aggregate_type.as_deref().zip(row.aggregate_id.as_deref())?;
-    let typos = strsim::damerau_levenshtein(&stored.0.to_lowercase(), &trimmed(wanted.0).to_lowercase());
-    // The aggregate itself can have events of another tenant.
-    (stored != wanted && typos <= MAX_TYPOS && spellings(wanted.1).contains(stored.1))
-        .then(|| aggregate_key(stored.0, stored.1))
-}
-
-/// Returns the ids that an operator may have meant by this one.
-fn spellings(id: &str) -> BTreeSet<String> {
-    let id = trimmed(id);
-    [id.to_owned(), id.to_lowercase(), id.to_uppercase()].into()
-}
-
-/// Removes the white space, quotes and invisible characters that copying can add around a value.
-fn trimmed(text: &str) -> &str {
-    text.trim_matches(|character: char| {
-        character.is_whitespace() || "\"'\u{200b}\u{feff}".contains(character)
-    })
 }

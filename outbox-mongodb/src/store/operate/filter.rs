@@ -8,7 +8,7 @@ use crate::{
 use mongodb::bson::{Bson, Document, doc};
 use outbox_core::{
     EventName, Status,
-    operate::{HandlerState, ListFilter, ListRequest, StateFilter},
+    operate::{HandlerState, HeaderFilter, ListFilter, ListRequest, StateFilter},
     spi::{
         ErrorScope, MAX_ERROR_CHARS,
         delivery::{Table, event_type_of, queue_name, split_queue_name},
@@ -117,6 +117,7 @@ pub(super) fn field_conditions(table: Table, filter: &ListFilter, now: Time) -> 
         ("status", sharing.map(|_| doc! { "$ne": Status::Dispatched.as_str() }.into())),
         ("error.class", filter.class.map(|class| class.as_str().into())),
         ("headers", header.map(Bson::from)),
+        ("headers", filter.similar_header.as_ref().map(similar_header)),
         ("created_at", range("$lte", ago(filter.older_than))),
         ("created_at", range("$gte", ago(filter.newer_than))),
         ("failing_since", range("$lte", ago(filter.failing_for))),
@@ -134,6 +135,15 @@ pub(super) fn field_conditions(table: Table, filter: &ListFilter, now: Time) -> 
         doc! { "$or": [{ "correlation_id": id }, { "message_id": { "$in": Vec::from_iter(id.parse().ok().map(binary)) } }] }
     }));
     conditions
+}
+
+/// Matches a header that has the same letters and digits in its value, and at the end of its name.
+fn similar_header(header: &HeaderFilter) -> Bson {
+    let similar = |start: &str, text: &str| {
+        let letters = text.matches(char::is_alphanumeric).flat_map(|letter| [letter, r"[\W_]*"]);
+        doc! { "$regex": format!("{start}{}$", letters.collect::<String>()), "$options": "i" }
+    };
+    doc! { "$elemMatch": { "name": similar("", header.name()), "value": similar(r"^[\W_]*", header.value()) } }.into()
 }
 
 /// Selects the deliveries of a handler, or in the outbox the rows of its `events`.

@@ -3,13 +3,22 @@
 use super::list;
 use crate::{
     connection::GuardedTransaction,
-    sql::{Fault, fault, lists::one_of, template::Params},
-    store::{SeaOrmStore, clock::clock, control::deletions, convert::RowReader},
+    sql::{
+        Fault, fault,
+        lists::one_of,
+        template::{Param, Params},
+    },
+    store::{
+        SeaOrmStore,
+        clock::clock,
+        control::deletions,
+        convert::{RowReader, store_error},
+    },
 };
 use outbox_core::{
-    MessageId,
+    MessageId, StoreError, StoreErrorKind,
     operate::{Erase, ListedRow},
-    spi::{delivery::Table, lane},
+    spi::{code, delivery::Table, lane},
 };
 use sea_orm::{ConnectionTrait, DbBackend, DbErr};
 use std::collections::BTreeSet;
@@ -29,8 +38,48 @@ const DELETE_EFFECTS: &str = "DELETE FROM {effects} WHERE message_id IN (:messag
 
 const PROBE: &str = "SELECT id FROM {outbox} WHERE 1 = 0";
 
+/// The tables of an erasure, with the commands that have to reach all their rows, in the letters of `pg_policy`.
+const COMMANDS: [(&str, &str); 7] = [
+    ("outbox", "rwd"),
+    ("outbox_deliveries", "rwd"),
+    ("outbox_attempts", "rd"),
+    ("outbox_delivery_attempts", "rd"),
+    ("outbox_effects", "rd"),
+    ("outbox_lanes", "rw"),
+    ("outbox_control", "r"),
+];
+
+/// Selects the statement that lifts row-level security for this login, for each table in which it can hide rows from a command.
+const HIDING_POLICIES: &str = "SELECT DISTINCT
+        format('CREATE POLICY %I ON %s TO %I USING (true);', 'erase_' || current_user, to_regclass(name), current_user)
+      FROM (VALUES :tables) AS wanted (name, commands), unnest(string_to_array(commands, NULL)) AS command
+     WHERE row_security_active(to_regclass(name)) AND (
+        SELECT bool_or(polpermissive AND is_true) AND bool_and(polpermissive OR is_true)
+          FROM pg_policy, LATERAL (SELECT pg_get_expr(polqual, polrelid) = 'true' AS is_true) AS qual
+         WHERE polrelid = to_regclass(name) AND polqual IS NOT NULL AND CAST(polcmd AS text) IN ('*', command)
+           AND EXISTS (SELECT 1 FROM unnest(polroles) AS role WHERE role = 0 OR pg_has_role(NULLIF(role, 0), 'USAGE'))) IS NOT TRUE";
+
 /// Rows of both tables, with their ids as they are stored.
 type RowsOfTables = Vec<(Table, ListedRow)>;
+
+/// Fails if row-level security can hide rows from an erasure, which would then report success.
+pub(super) async fn check(store: &SeaOrmStore) -> Result<(), StoreError> {
+    if store.dialect.backend != DbBackend::Postgres {
+        return Ok(());
+    }
+    let tables = COMMANDS.map(|(table, commands)| vec![store.names.qualified(table).into(), commands.into()]);
+    let statement =
+        store.statement(HIDING_POLICIES, &Params::default().with("tables", Param::Rows(tables.to_vec())));
+    let found = store.db.query_all_raw(statement).await;
+    let fixes = found.and_then(|rows| rows.iter().map(|row| row.try_get_by_index(0)).collect());
+    let fixes: Vec<String> = fixes.map_err(|error| store_error("erase events", error))?;
+    let text = format!(
+        "nothing was erased, because row-level security can hide rows from this login; use a login to which no policy applies. \
+         If this one may see the events of all tenants, drop its restrictive policies, and run {}",
+        code(&fixes.join(" "))
+    );
+    if fixes.is_empty() { Ok(()) } else { Err(StoreError::new(StoreErrorKind::Denied, text)) }
+}
 
 /// Returns the store of the service's received events, if its tables exist.
 pub(super) async fn received(store: &SeaOrmStore) -> Result<Option<SeaOrmStore>, DbErr> {
@@ -152,7 +201,11 @@ async fn delete(store: &SeaOrmStore, tx: &GuardedTransaction, rows: &[&ListedRow
     }
     let params = Params::default().with("ids", store.dialect.ids(rows.iter().map(|row| row.id.0)));
     store.execute(tx, DELETE_ATTEMPTS, &params).await?;
-    store.execute(tx, DELETE_ROWS, &params).await?;
+    if store.execute(tx, DELETE_ROWS, &params).await? < rows.len() as u64 {
+        return Err(DbErr::Custom(
+            "a trigger or a rule has kept rows from being deleted; disable it".to_owned(),
+        ));
+    }
     let keys: BTreeSet<_> = rows.iter().filter_map(|row| row.ordering_key.clone()).collect();
     store.give_turns(tx, &Vec::from_iter(keys)).await
 }

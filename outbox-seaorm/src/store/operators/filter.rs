@@ -94,6 +94,7 @@ pub(super) fn of_filter(store: &SeaOrmStore, filter: &ListFilter, at: DateTime<U
     all.extend(filter.waits_for.iter().map(|wanted| waits_for(store, wanted)));
     all.extend(filter.errors.has_conditions().then(|| may_have_error(store.names.table, &filter.errors)));
     all.extend(filter.header.as_ref().map(has_header));
+    all.extend(filter.similar_header.as_ref().map(has_similar_header));
     all.extend(filter.correlation_id.as_deref().map(has_correlation_id));
     if let Some(id) = filter.message_id {
         all.push(("o.message_id = :v", none().with("v", id.as_uuid())));
@@ -216,6 +217,16 @@ pub(super) fn has_header(header: &HeaderFilter) -> Condition {
     let value = header.value();
     let object = serde_json::json!({ name: value }).to_string();
     ("{has_header headers}", Params::default().with("name", name).with("value", value).with("object", object))
+}
+
+/// Selects the rows that have the letters and digits of this header in the text of their JSON. One pattern covers all spellings,
+/// whereas each comparison of a header parses the JSON again.
+fn has_similar_header(header: &HeaderFilter) -> Condition {
+    let pattern = |text: &str| text.replace(|c: char| !c.is_alphanumeric(), "%");
+    let pattern = format!("%{}:{},%", pattern(header.name()), pattern(header.value()));
+    let condition = r#"(:exact OR
+        lower(replace(replace(replace(replace({text o.headers}, ' ', ''), '-', ''), '"', ''), '}', ',')) LIKE lower(:v))"#;
+    (condition, Params::default().with("exact", Param::All(vec![has_header(header)])).with("v", pattern))
 }
 
 /// Returns the SQL condition that a row has this correlation id. It also matches the message id, because the first

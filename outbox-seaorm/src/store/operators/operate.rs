@@ -75,6 +75,10 @@ impl OutboxOperator for SeaOrmStore {
         .await
     }
 
+    async fn check_erasure(&self) -> Result<(), StoreError> {
+        super::erase::check(self).await
+    }
+
     async fn erase_messages(&self, request: &Erase<'_>, messages: &[MessageId]) -> Result<u64, StoreError> {
         let store = self.at(request.now);
         let failed = |error| store_error("erase events", error);
