@@ -22,5 +22,6 @@ on_mongodb! {
     missed_occurrences_are_made_up_one_after_the_other,
     nothing_is_made_up_during_a_pause_or_after_a_skip,
     only_the_newest_hundred_are_made_up_and_the_doctor_reports_the_others.store,
+    a_relay_refuses_a_renamed_schedule.store,
     doctor_reports_an_occurrence_that_no_live_relay_declares.store,
 }

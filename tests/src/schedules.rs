@@ -217,9 +217,21 @@ pub async fn only_the_newest_hundred_are_made_up_and_the_doctor_reports_the_othe
     assert_eq!(findings("12 11:00").await, []);
 }
 
+pub async fn a_relay_refuses_a_renamed_schedule(store: &(impl OutboxStore + Clone)) {
+    let pass = async |name: &str| {
+        let router = Router::builder().recurring(name, "0 0 29 2 *", "UTC", note).ignore::<NoteTaken>();
+        Relay::new(store.clone(), router.build().unwrap()).pass().await
+    };
+    pass("reports.old").await.unwrap();
+    let error = pass("reports.new").await.unwrap_err().to_string();
+    assert!(error.contains("renamed-schedule:reports.new"), "{error}");
+    assert_eq!(store.schedule_cursors().await.unwrap().len(), 1);
+}
+
 pub async fn doctor_reports_an_occurrence_that_no_live_relay_declares(store: &(impl OutboxTools + Clone)) {
     let start = async |name: &str| {
         let router = Router::builder().recurring(name, "0 0 29 2 *", "UTC", note).ignore::<NoteTaken>();
+        let router = router.accept_risk("renamed-schedule:reports.new");
         let running = Running::start(Relay::new(store.clone(), router.build().unwrap()));
         until("it is stored", async || store.schedule_cursors().await.unwrap().contains_key(name)).await;
         running

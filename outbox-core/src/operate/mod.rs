@@ -66,7 +66,7 @@ pub use publish_again::PublishAgain;
 pub use repair::{Repair, RepairReport};
 pub use replay_plan::{ReplayPlan, ReplayReport};
 pub use signals::{BlockedSignals, Signals, Throughput};
-pub(crate) use undeclared::{UndeclaredOccurrence, undeclared_occurrences};
+pub(crate) use undeclared::{UndeclaredOccurrence, renamed_schedules, undeclared_occurrences};
 
 use crate::store::{OutboxStore, StoreError};
 use crate::{event::MessageId, row::RowId};

@@ -5,6 +5,7 @@
 
 use super::{RelayHealth, spawned::Task};
 use crate::{
+    operate::renamed_schedules,
     origin::log,
     risk::{AcceptedRisks, RiskScope, RiskSeverity, SetupRisk, SetupRisks},
     router::Router,
@@ -128,6 +129,16 @@ impl RiskWatch {
     pub(crate) fn add_outbox(&mut self, store: &Arc<dyn OutboxStore>, scope: RiskScope) {
         self.add_store("the outbox's tables", store.clone(), scope);
         self.add_store("the entities", store.clone(), RiskScope::Entities);
+    }
+
+    /// Adds the check that no schedule of the router repeats an occurrence that is stored under its former name.
+    pub(crate) fn add_schedules(&mut self, store: Arc<dyn OutboxStore>, router: Router) {
+        if !router.recurring().is_empty() {
+            self.add_check("the schedules", true, move || {
+                let (store, router) = (store.clone(), router.clone());
+                async move { renamed_schedules(&*store, &router).await }
+            });
+        }
     }
 
     fn risks(&self) -> impl Iterator<Item = &SetupRisk> {

@@ -110,6 +110,7 @@ impl Relay<dyn OutboxStore> {
         }
         let mut risks = RiskWatch::new(self.router.accepted().clone(), self.risk_gate.clone());
         risks.add_outbox(&self.store, RiskScope::Tables { repairs: true, delivers: true });
+        risks.add_schedules(self.store.clone(), self.router.clone());
         risks.add_router(&self.router);
         risks.check_at_start(timeout).await?;
         risks.log_warnings();

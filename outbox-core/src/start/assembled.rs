@@ -104,6 +104,9 @@ impl<S: OutboxStore + OutboxOperator> Assembled<S> {
         let (repairs, may_deliver) = (preparation == Preparation::Run, preparation != Preparation::Save);
         let scope = |delivers| RiskScope::Tables { repairs, delivers };
         self.risks.add_outbox(&self.relay.dyn_store(), scope(may_deliver && self.runs_relay));
+        if may_deliver && self.runs_relay {
+            self.risks.add_schedules(self.relay.dyn_store(), self.relay.router().clone());
+        }
         if may_deliver && !self.consumers.is_empty() {
             self.risks.add_store(
                 "the tables of received events",

@@ -25,6 +25,7 @@ mod independent;
 mod builds;
 
 /// Renamed, retired and deleted handlers.
+mod renamed_schedules;
 mod renames;
 
 /// Databases that are down or read-only for a while.
