@@ -16,7 +16,7 @@ use outbox_core::{
     EventName, OutboxEvent, OutboxOperator, OutboxStore, RowId,
     operate::{CatchUpReport, HandlerState, Omission, PurgeTarget},
     spi::{
-        Announcement, ClaimRequest, Transition,
+        Announcement, AttemptOutcome, ClaimRequest, Transition,
         catch_up::{Job, Reached, Step},
     },
     testing::Inspect,
@@ -192,4 +192,35 @@ pub async fn a_catch_up_keeps_the_place_of_a_delivery_whose_version_is_declined(
     let deliveries = store.all_deliveries().await.unwrap();
     let messages: Vec<_> = deliveries.iter().map(|row| row.envelope.message_id).collect();
     assert_eq!(messages, [events[0].message_id, events[2].message_id]);
+}
+
+pub async fn fencing_tokens_continue_from_the_delivery_that_a_catch_up_replaces(subject: &impl Subject) {
+    handed_over(subject, &[of_key(1)]).await;
+    let retry = Transition::Retry { delay: Duration::ZERO, outcome: AttemptOutcome::default() };
+    let mut tokens = Vec::new();
+    // The catch-ups replace a late success, the success of a catch-up, and a delivery that waits.
+    let (done, retry) = (&Transition::Deleted, &retry);
+    for (is_caught_up, result) in [(false, retry), (false, done), (true, done), (true, retry), (true, done)] {
+        if is_caught_up {
+            assert_eq!(everything(subject, MAIL).await.events, 1);
+        }
+        let (token, rows) = claim_queue(subject, MAIL, 1).await;
+        tokens.push(rows[0].claims);
+        mark(subject, token, &rows, result, at(1)).await;
+    }
+    assert_eq!(tokens, [2, 3, 4, 5, 6]);
+}
+
+pub async fn fencing_tokens_continue_from_the_replay_of_an_event(subject: &impl Subject) {
+    open_queues(subject).await;
+    subject.append(&[of_key(1)]).await;
+    for _ in 0..2 {
+        let (token, rows) = claim_events(subject, 1, 0).await;
+        mark(subject, token, &rows, &dead(), at(0)).await;
+        subject.store().replay(rows[0].id, "ann", None).await.unwrap();
+    }
+    let (token, rows) = claim_events(subject, 1, 0).await;
+    mark(subject, token, &rows, &Transition::Dispatched, at(0)).await;
+    everything(subject, MAIL).await;
+    assert_eq!([rows[0].claims, claim_queue(subject, MAIL, 1).await.1[0].claims], [3, 4]);
 }

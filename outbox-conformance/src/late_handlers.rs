@@ -93,6 +93,32 @@ pub async fn a_handler_that_was_paused_before_its_deploy_has_had_no_event(subjec
     assert_eq!(count(subject, everything()).await.repeats.count, 1, "a later pause hides no repeat");
 }
 
+/// The old build has claimed events 2 and 3 when the new one starts, and hasn't finished 3 at the time of the catch-up.
+pub async fn a_catch_up_until_the_deploy_names_the_events_that_the_old_build_had_claimed(
+    subject: &impl Subject,
+) {
+    let calls = Calls::default();
+    subject.append(&[placed_for("acme", 1)]).await;
+    run(subject, old_build()).await;
+    let claimed = subject.append(&[placed_for("globex", 2), placed_for("initech", 3)]).await;
+    let request = request(9, at(0));
+    let rows = subject.store().claim_ordered(&request, BESIDE).await.unwrap().rows;
+    run(subject, calls.new_build()).await;
+    mark(subject, request.token, &rows[..1], &Transition::Dispatched, None).await;
+    subject.append(&[placed_for("acme", 4)]).await;
+    run(subject, calls.new_build()).await;
+
+    let mut earlier = everything();
+    earlier.until = count(subject, everything()).await.repeats.until;
+    for report in [count(subject, earlier).await, catch_up(subject, earlier).await.unwrap()] {
+        let named: Vec<_> = report.left_out.rows.iter().map(|(id, why)| (*id, why.as_str())).collect();
+        assert_eq!(named, [(claimed[0], "unrecorded"), (claimed[1], "unrecorded")]);
+        assert_eq!((report.events, report.left_out.count, report.is_complete()), (1, 2, false));
+    }
+    run(subject, calls.new_build()).await;
+    assert_eq!(calls.take(), [4, 1]);
+}
+
 pub async fn a_second_catch_up_counts_the_events_of_the_first_as_repeats(subject: &impl Subject) {
     let calls = deploy_after_two(subject).await;
     catch_up(subject, everything()).await.unwrap();

@@ -55,6 +55,7 @@ pub mod recover;
 pub mod registry;
 pub mod renew;
 pub mod repair;
+pub mod replays;
 pub mod retry;
 pub mod schedules;
 pub mod signals;

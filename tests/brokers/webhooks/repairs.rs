@@ -115,6 +115,22 @@ async fn a_replay_and_a_catch_up_start_the_time_until_a_request_is_given_up_anew
     running.stop().await;
 }
 
+#[outbox_tests::test]
+async fn the_replayed_requests_of_a_key_arrive_in_their_order() {
+    // The endpoint is gone for its first three requests, and fails once more after their replay.
+    let server =
+        Server::start(|_, earlier| status([410, 410, 410, 500].get(earlier).copied().unwrap_or(200))).await;
+    let store = stored(&[0, 1, 2].map(numbered));
+    let running = Running::start(relay(&store, local(&store, server.table(&["ill"]))));
+    let dead =
+        || store.rows().iter().filter(|row| row.status == Status::Dead && row.resolved_at.is_none()).count();
+    until("all are dead letters", async || dead() == 3).await;
+    assert_eq!(Requests::to(&store, "ill").replay("ann", None).await.unwrap(), 3);
+    until("all are delivered", async || dead() == 0).await;
+    running.stop().await;
+    assert_eq!(server.numbers("ill"), [0, 1, 2, 0, 0, 1, 2]);
+}
+
 #[tokio::test]
 async fn a_catch_up_of_the_publication_gives_a_new_endpoint_the_past_events_of_its_customer() {
     let (server, _) = customers(200).await;

@@ -103,6 +103,28 @@ async fn a_handler_that_runs_for_five_leases_runs_once() {
 }
 
 #[outbox_tests::test(start_paused = true)]
+async fn a_lease_is_renewed_while_its_mark_is_queued_but_not_after_the_mark_has_failed() {
+    let store = MemoryStore::default();
+    store.append_envelopes(&[placed(1)]).unwrap();
+    let gate = Gate::new(9);
+    let config = RelayConfig { lease: Duration::from_secs(1), ..fast() };
+    let overloaded = Interposed::without_answers(store.clone(), |asked| matches!(asked, Asked::Mark(_)));
+    let overloaded = Relay::new(overloaded, gate.router()).with_config(config);
+    let overloaded = tokio::spawn(overloaded.run(std::future::pending()));
+    until("the handler has run", async || gate.calls.load(SeqCst) == 1).await;
+    let config = RelayConfig { name: "other".into(), ..fast() };
+    let other = Running::start(Relay::new(store.clone(), gate.router()).with_config(config));
+
+    // A write of marks times out after a minute.
+    tokio::time::sleep(Duration::from_secs(50)).await;
+    assert_eq!((store.rows()[0].claims, gate.calls.load(SeqCst)), (1, 1));
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    assert_eq!((store.rows()[0].claims, gate.calls.load(SeqCst)), (2, 2));
+    overloaded.abort();
+    other.stop().await;
+}
+
+#[outbox_tests::test(start_paused = true)]
 async fn many_rows_of_a_crashed_relay_wait_only_for_free_slots() {
     let store = MemoryStore::default();
     store.append_envelopes(&placed_many(100)).unwrap();

@@ -48,6 +48,19 @@ impl<D: Database> Tables<D> {
         stage.state().catch_ups.insert(step.job.id.clone(), Promise { began, events });
     }
 
+    /// Records the deliveries that a step has added without replacing one. `before` are the rows that preceded the step.
+    pub(crate) async fn record_resumed_tokens(&self, before: &[ListedRow]) {
+        for row in self.rows(&[StateFilter::Live]).await {
+            let Some(handler) = row.handler.as_deref() else { continue };
+            let earlier = || before.iter().filter(|other| other.message_id == row.message_id);
+            if earlier().all(|other| other.handler != row.handler) {
+                let tokens = earlier().filter(|other| other.handler.is_none()).map(|other| other.claims);
+                let token = tokens.max().unwrap_or_default();
+                self.stage.record(Entry::TokensResume(self.side, Handler::of(handler), event(&row), token));
+            }
+        }
+    }
+
     pub(crate) async fn after_step(&self, step: &Step) {
         let (stage, retention) =
             (&self.stage, self.stage.settings.retention.filter(|_| self.side == Side::Outbox));

@@ -35,6 +35,10 @@ pub(crate) enum Entry {
     Troubled(Handler, Option<u8>),
     /// An operator has replayed a dead letter.
     Replayed(OpenRow),
+    /// That replay is for these handlers.
+    ReplayedFor(OpenRow, Vec<Handler>),
+    /// A catch-up has added a delivery of an event, and found no earlier one. The kept rows of the event have had this fencing token.
+    TokensResume(Side, Handler, usize, i64),
     /// An operator has made the event due at once.
     RetriedNow(Side, usize),
     /// A relay has claimed an event that expires, or its delivery for a handler.
@@ -150,6 +154,10 @@ impl fmt::Display for Entry {
                 write!(f, "{handler:?} begins to fail for tenant {tenant}")
             }
             Self::Replayed(row) => write!(f, "an operator replays {row}"),
+            Self::ReplayedFor(_, handlers) => write!(f, "  the replay is for {handlers:?}"),
+            Self::TokensResume(side, handler, event, token) => {
+                write!(f, "{side:?}: {handler:?} gets event {event} again, after token {token}")
+            }
             Self::RetriedNow(side, event) => write!(f, "{side:?}: an operator retries event {event} now"),
             Self::Claimed(process, _, event) => {
                 write!(f, "{process} has claimed event {event}, which expires")

@@ -163,6 +163,7 @@ impl<D: Database> Tables<D> {
     async fn replay_row(&self, row: &ListedRow) -> Result<(), OperateError> {
         self.replay(row.id, BY, None).await?;
         self.stage.record(Entry::Replayed(self.open_row(row)));
+        self.stage.record(Entry::ReplayedFor(self.open_row(row), self.waiting_for(row).await));
         Ok(())
     }
 

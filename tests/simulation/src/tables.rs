@@ -15,7 +15,7 @@ use outbox_core::{
     consume::{InboundStore, PositionChange, Positions},
     operate::{
         BlockedKey, Effect, Erase, ListPage, ListRequest, OperateError, Pause, Purge, PurgeReport, Repair,
-        RowDetails, Signals,
+        RowDetails, Signals, StateFilter,
     },
     spi::{
         Announcement, Canceller, ClaimRequest, Claimed, Control, EffectChange, LeaseToken, Mark, MarkReport,
@@ -119,7 +119,11 @@ impl<D: Database> OutboxStore for Tables<D> {
     async fn catch_up_step(&self, step: &mut Step) -> Answer<()> {
         (step.now, step.rows) = (self.now(), self.stage.settings.batch_size);
         self.before_step(step).await;
+        let before = if step.dry_run { None } else { Some(self.rows(&[StateFilter::Any]).await) };
         forward!(self.catch_up_step(step))?;
+        if let Some(before) = before {
+            self.record_resumed_tokens(&before).await;
+        }
         self.after_step(step).await;
         Ok(())
     }

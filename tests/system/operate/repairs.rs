@@ -6,7 +6,7 @@ use outbox_core::{
     RouterBuilder, RowId,
     operate::{EffectState, Erase, Omission},
     spi::catch_up::{Job, Step},
-    testing::MemoryStore,
+    testing::{MemoryStore, TestRelay},
 };
 use outbox_seaorm::{
     SeaOrmStore,
@@ -33,6 +33,8 @@ use std::{
 for_each_database! {
     crashes_hide_no_uncertain_effect_and_no_event_from_an_independent_handler,
     skipping_a_replay_withdraws_its_consent,
+    one_command_replays_the_dead_letters_of_a_key_in_their_order,
+    a_replay_is_delivered_although_its_dead_letter_was_deleted,
     a_catch_up_names_a_dead_letter_that_the_handler_has_not_had,
     a_catch_up_without_relays_repeats_no_dead_letter_that_may_be_overtaken,
     a_catch_up_that_leaves_out_an_event_names_it_and_fails,
@@ -287,4 +289,38 @@ async fn an_erasure_leaves_a_catch_up_its_events() {
     assert_eq!(store.erase(&request).await.unwrap().events, 3);
     relay.stop().await;
     assert_eq!(calls.of("index"), 6);
+}
+
+/// Stores three dead letters of one key.
+async fn dead_letters(database: &TestDatabase) {
+    Sql::new(database).append(&[1, 2, 3].map(|order| placed(order).with_ordering_key("shop"))).await;
+    let die = "UPDATE outbox SET status = 'dead', finished_at = created_at, error_class = 'timeout', last_error = 'no'";
+    database.db.execute_unprepared(die).await.unwrap();
+}
+
+/// Delivers all rows to a handler whose first call fails, and returns the orders of its calls.
+async fn calls_after_one_failure(database: &TestDatabase) -> Vec<i32> {
+    let calls = Arc::new(Mutex::new(Vec::new()));
+    let seen = calls.clone();
+    let handle = move |event: OrderPlaced| {
+        let mut seen = seen.lock().unwrap();
+        seen.push(event.order_id);
+        std::future::ready(if seen.len() == 1 { Err(HandlerError::transient("no")) } else { Ok(()) })
+    };
+    let router = Router::builder().discover_only([]).on("mail.send", handle).build().unwrap();
+    TestRelay::new(SeaOrmStore::new(database.db.clone()), router).drain().await.assert_all_dispatched();
+    calls.lock().unwrap().clone()
+}
+
+async fn one_command_replays_the_dead_letters_of_a_key_in_their_order(database: &TestDatabase) {
+    dead_letters(database).await;
+    outbox(database, &["replay", "3", "1", "2"]).await.success();
+    assert_eq!(calls_after_one_failure(database).await, [1, 1, 2, 3]);
+}
+
+async fn a_replay_is_delivered_although_its_dead_letter_was_deleted(database: &TestDatabase) {
+    dead_letters(database).await;
+    outbox(database, &["replay", "1"]).await.success();
+    database.db.execute_unprepared("DELETE FROM outbox WHERE status = 'dead'").await.unwrap();
+    assert_eq!(calls_after_one_failure(database).await, [1, 1]);
 }

@@ -30,6 +30,11 @@ impl Fencing {
         }
     }
 
+    /// Forgets the tokens above `kept`, whose delivery is deleted.
+    pub(super) fn resume(&mut self, side: Side, handler: Handler, event: usize, kept: i64) {
+        self.0.entry((side, handler, event)).and_modify(|(_, token)| *token = kept.min(*token));
+    }
+
     /// Whether the handler has been called with a larger token for the event.
     pub(super) fn rejects(&self, side: Side, handler: Handler, event: usize, token: i64) -> bool {
         self.0.get(&(side, handler, event)).is_some_and(|(_, newest)| *newest > token)

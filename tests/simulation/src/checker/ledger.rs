@@ -5,7 +5,7 @@ use super::{
     subscriptions::{Scope, Subscriptions},
 };
 use crate::{
-    history::Process,
+    history::{OpenRow, Process},
     scenario::{Event, Guard, Handler, Kind, Settings, Side},
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,8 +37,10 @@ pub(super) struct Account {
     ended: BTreeSet<Handler>,
     /// Handlers for which an operator has asked for it, so it may come again, and after later events.
     repeated: BTreeSet<Handler>,
-    /// Handlers for which it is a dead letter that proceeds, or was one. Its replay has no place in the order.
+    /// Handlers for which it is a dead letter that proceeds, or was one. Its replay has a place only among other replays.
     pub(super) passed: BTreeSet<Handler>,
+    /// Handlers for which its replay hasn't died: whether that is a delivery, and the replay's place in the history.
+    replayed: BTreeMap<Handler, (bool, usize)>,
     /// Its rows that were claimed after their `give_up_after`, as the handler of a delivery. Later events needn't wait for the mark.
     expired: BTreeSet<Option<Handler>>,
     /// Whether it was owed to no handler before one got it. A consumer skips such an event.
@@ -67,6 +69,13 @@ impl Account {
     /// Whether later events of the key have to wait for it.
     fn holds_up(&self, handler: Handler) -> bool {
         self.owed.contains(&handler) && !self.passed.contains(&handler) && !self.is_expired(handler)
+    }
+
+    /// Whether the replay of a later event of the key has to wait for it, because it was replayed first and in the same table.
+    fn holds_up_replay(&self, handler: Handler, later: &Self) -> bool {
+        let replays = self.replayed.get(&handler).zip(later.replayed.get(&handler));
+        self.owed.contains(&handler)
+            && replays.is_some_and(|(own, later)| own.0 == later.0 && own.1 < later.1)
     }
 
     fn is_expired(&self, handler: Handler) -> bool {
@@ -105,6 +114,7 @@ impl Ledger {
                 .collect(),
             repeated: self.repeating.values().map(|(handler, _)| *handler).collect(),
             passed: BTreeSet::new(),
+            replayed: BTreeMap::new(),
             expired: BTreeSet::new(),
             is_unwanted: owed.is_empty(),
             is_displaced: false,
@@ -133,11 +143,6 @@ impl Ledger {
         &self.events[self.place(number)].owed
     }
 
-    /// Whether an operator has asked for the event again.
-    pub(super) fn is_repeated(&self, handler: Handler, number: usize) -> bool {
-        self.events[self.place(number)].repeated.contains(&handler)
-    }
-
     /// Whether the event still has its first place in the handler's order.
     pub(super) fn has_place(&self, handler: Handler, number: usize) -> bool {
         let account = &self.events[self.place(number)];
@@ -155,8 +160,11 @@ impl Ledger {
         let place = self.place(number);
         self.events[place].called.insert(handler);
         let [mut earlier, _] = self.neighbours(place);
+        let holds_up = |earlier: &Account| {
+            earlier.holds_up(handler) || earlier.holds_up_replay(handler, &self.events[place])
+        };
         if let Some(Account { number: earlier, .. }) =
-            earlier.find(|earlier| earlier.holds_up(handler) && !before.contains(&earlier.number))
+            earlier.find(|earlier| holds_up(earlier) && !before.contains(&earlier.number))
         {
             let text = format!("is called with event {number} before it got event {earlier}");
             return Err(self.violation(Broken::OutOfOrder, handler, &text));
@@ -212,6 +220,13 @@ impl Ledger {
         let place = self.place(number);
         let account = &mut self.events[place];
         account.passed.extend(handlers.iter().filter(|_| account.event.kind == Kind::Counted));
+        account.replayed.retain(|handler, _| !handlers.contains(handler));
+    }
+
+    pub(super) fn replay(&mut self, row: &OpenRow, handlers: &[Handler], entry: usize) {
+        let place = self.place(row.event);
+        let replay = (row.handler.is_some(), entry);
+        self.events[place].replayed.extend(handlers.iter().map(|handler| (*handler, replay)));
     }
 
     pub(super) fn expire(&mut self, number: usize, delivery: Option<Handler>) {

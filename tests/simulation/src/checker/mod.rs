@@ -200,11 +200,14 @@ impl Checker {
             {
                 self.deliver(process, handler, number, outcome != Outcome::Uncertain)?;
             }
-            // The tokens of a catch-up can be lower.
             Entry::Fenced(process, handler, number, token) => {
-                if !self.ledger_of(process).is_repeated(handler, number) {
-                    self.fencing.call(process, handler, number, token)?;
-                }
+                self.fencing.call(process, handler, number, token)?
+            }
+            Entry::TokensResume(side, handler, number, token) => {
+                self.fencing.resume(side, handler, number, token)
+            }
+            Entry::ReplayedFor(ref row, ref handlers) => {
+                self.ledgers[row.side as usize].replay(row, handlers, self.read)
             }
             Entry::Outlived(process, handler, number, token) if !self.settings.ends_with_commit(handler) => {
                 self.outlive(time, process, handler, number, token)?;

@@ -4,24 +4,34 @@ use axum::{
     body::{Body, to_bytes},
     http::Request,
 };
-use outbox_core::consume::{InboundStore, PositionChange};
+use outbox_core::{
+    OutboxEvent, OutboxOperator, OutboxStore, Relay, Router, Status,
+    consume::{InboundStore, PositionChange},
+    operate::CatchUp,
+    spi::{Announcement, Transition},
+    testing::MemoryStore,
+};
 use outbox_seaorm::{HandlerError, RelayConfig, RelayHandle, StartOptions, Tx};
 use outbox_tests::{
     command::outbox,
+    conformance::{at, claim, mark},
     database::TestDatabase,
     events::{OrderPlaced, placed},
     for_each_database,
-    running::fast,
+    interposed::{Asked, Interposed},
+    running::{Running, fast},
     subject::{Sql, Subject},
     wait::until,
 };
 use outbox_web::{Console, Operator};
 use sea_orm::ConnectionTrait;
 use serde_json::json;
+use std::{collections::BTreeSet, sync::Once, time::Duration};
 use tower::ServiceExt;
 
 for_each_database! {
     a_catch_up_names_the_until_that_leaves_out_its_repeats,
+    the_printed_until_fails_for_an_event_that_an_old_replica_had_claimed,
     the_repeats_of_an_unnamed_program_are_unknown on [sqlite], // The database makes no difference.
     a_handler_that_is_paused_before_its_deploy_counts_each_event_once,
     a_paused_independent_handler_counts_each_event_once,
@@ -85,6 +95,77 @@ async fn a_catch_up_names_the_until_that_leaves_out_its_repeats(database: &TestD
     assert_counts_three(database, relay).await;
     catch_up(&["--yes", "--until", limit]).await.failed(1, "2 of them finished after");
     assert_eq!(catch_up(&["--yes", "--repeat", "--json"]).await.success().json()["repeats"], 3);
+}
+
+async fn the_printed_until_fails_for_an_event_that_an_old_replica_had_claimed(database: &TestDatabase) {
+    deploy(database, old_build(), &[1]).await.shutdown().await.unwrap();
+    let subject = Sql::new(database);
+    // Event 3 only waits during the deploy, and the handler's transaction records that it has had it.
+    let ids = subject.append(&[placed(2), placed(3)]).await;
+    let (token, claimed) = claim(&subject, 1, at(0)).await;
+    let relay = new_build().start(&database.db).await.unwrap();
+    mark(&subject, token, &claimed, &Transition::Dispatched, None).await;
+    until("3 is dispatched", async || database.count("outbox WHERE finished_at IS NULL").await == 0).await;
+
+    let catch_up = async |more: &[&str]| outbox(database, &[&CATCH_UP, more].concat()).await;
+    let counted = catch_up(&["--dry-run", "--json"]).await.success().json();
+    let limit = counted["until_without_repeats"].as_str().unwrap();
+    let text = catch_up(&["--yes", "--until", limit]).await.failed(1, "1 event left out").out;
+    assert!(text.contains(&format!("left out: row {} (unrecorded)\n", ids[0])), "{text}");
+
+    // The remedy of docs/independent.md.
+    let finished_at = subject.rows().await[1].finished_at.unwrap().to_rfc3339();
+    let only = ["--since", &finished_at, "--until", &finished_at, "--repeat", "--yes"];
+    until("1 is counted", async || database.count("tickets").await == 2).await;
+    outbox(database, &[&CATCH_UP[..3], &only].concat()).await.success();
+    assert_counts_three(database, relay).await;
+}
+
+/// The time of a subscription precedes its commit. Until the commit, an old replica claims new events without the handler.
+#[outbox_tests::test]
+async fn a_catch_up_names_an_event_that_was_stored_during_the_registration() {
+    let store = MemoryStore::default();
+    let handlers = [(OrderPlaced::NAME, BTreeSet::new())].into();
+    let old = Announcement {
+        relay: "old",
+        program: "shop",
+        handlers: &handlers,
+        publications: &[],
+        proceed: &[],
+        schedules: &[],
+        lasts: Duration::from_hours(1),
+        is_new: true,
+        now: None,
+    };
+    store.announce(&old).await.unwrap();
+    let (other, once) = (store.clone(), Once::new());
+    let starting = Interposed::new(store.clone(), move |asked| {
+        if matches!(asked, Asked::Announce) {
+            once.call_once(|| drop(other.append_envelopes(&[placed(1)]).unwrap()));
+        }
+        None
+    });
+    let count = async |_: OrderPlaced| Ok::<_, HandlerError>(());
+    let router = Router::builder().discover_only([]).on("sales.count", count).build().unwrap();
+    let config = RelayConfig { program: "shop".to_owned(), ..fast() };
+    let relay = Running::start(Relay::new(starting, router).with_config(config));
+    let dispatched = || store.rows().iter().filter(|row| row.status == Status::Dispatched).count();
+    until("1 is dispatched", async || dispatched() == 1).await;
+    store.append_envelopes(&[placed(2)]).unwrap();
+    until("2 is dispatched", async || dispatched() == 2).await;
+    relay.stop().await;
+
+    let mut request = CatchUp::new("sales.count", chrono::DateTime::UNIX_EPOCH);
+    request.dry_run = true;
+    let repeats = store.catch_up(&request, "ann", None).await.unwrap().repeats.count;
+    // Without an earlier event, the command prints no `--until`.
+    let registry = json!(store.control(None).await.unwrap().registry);
+    let since = &registry["sales.count"]["events"][OrderPlaced::EVENT_TYPE]["since"]["1"];
+    let since: chrono::DateTime<chrono::Utc> = since.as_str().unwrap().parse().unwrap();
+    request.until = Some(since - chrono::TimeDelta::microseconds(1));
+    let left_out = store.catch_up(&request, "ann", None).await.unwrap().left_out;
+    let named: Vec<_> = left_out.rows.iter().map(|(id, _)| *id).collect();
+    assert_eq!((repeats, named), (2, vec![store.rows()[0].id]));
 }
 
 async fn the_repeats_of_an_unnamed_program_are_unknown(database: &TestDatabase) {
