@@ -1,4 +1,4 @@
-//! The leases of running rows, and when to renew them.
+//! The leases of running rows and of rows with a queued mark, and when to renew them.
 
 use crate::row::{LeaseToken, RowId};
 use parking_lot::Mutex;

@@ -5,8 +5,11 @@
 //! A row whose mark is late or lost runs again. If later rows of its key were marked by then, a handler would see that
 //! old event last. So the marks of a run are written in order, by one write at a time, and not at all after a lost
 //! mark.
+//!
+//! A row's lease is renewed while its mark is queued or being written, so a slow database repeats no call. The renewals end when a write
+//! fails, so that a relay which can't write marks keeps no row from the others.
 
-use super::{gate::WaitTarget, log::log_failure, run_order::RunOrder, wake::Freed};
+use super::{gate::WaitTarget, leases::HeldLease, log::log_failure, run_order::RunOrder, wake::Freed};
 use crate::{
     observe::AttemptResult,
     origin::{Origin, log},
@@ -47,6 +50,8 @@ pub(super) struct PendingMark {
     /// Whether the write can be delayed by [`BUSY_MARK_DELAY`], because the row succeeded and its event type is at its
     /// concurrency limit.
     pub(super) may_wait: bool,
+    /// The guard that keeps the row's lease renewed. `None` after a failed write, and for a row that got no task.
+    pub(super) lease: Option<HeldLease>,
 }
 
 impl PendingMark {
@@ -60,6 +65,7 @@ impl PendingMark {
             is_last_of_run: true,
             awaited: Vec::new(),
             may_wait: false,
+            lease: None,
         }
     }
 
@@ -305,6 +311,10 @@ impl Marks {
                 WriteOutcome::default()
             }
         };
+
+        for failed in written.retry.iter_mut().chain(&mut written.locked) {
+            failed.lease = None;
+        }
 
         // The marks of locked rows wait for a retry of their own, and hold up their runs.
         set_writing(&written.locked, true);

@@ -138,8 +138,8 @@ pub(super) fn next_state(shared: &RelayShared, row: &ClaimedRow, reports: &[Hand
 /// A message from a task that handles claimed rows to the relay's main loop.
 pub(super) enum TaskMessage {
     /// The row with this sequence number has ended. The transition is `None` if its task dropped the row or was
-    /// aborted.
-    Ended(u64, Option<Transition>),
+    /// aborted. The guard keeps the lease renewed until the loop reads the message.
+    Ended(u64, Option<Transition>, Option<HeldLease>),
     /// A request to handle the rows of one ordering key in a separate task, after their batch has failed.
     SpawnRun(Run),
 }
@@ -244,6 +244,10 @@ impl OwnedRow {
 impl Drop for OwnedRow {
     fn drop(&mut self) {
         // If the relay was dropped, the row is recovered when its lease expires.
-        drop(self.to_loop.send(TaskMessage::Ended(self.row.number, self.transition.take())));
+        drop(self.to_loop.send(TaskMessage::Ended(
+            self.row.number,
+            self.transition.take(),
+            self.lease.take(),
+        )));
     }
 }

@@ -15,7 +15,6 @@ mod round;
 
 use super::{
     gate::Slots,
-    leases::HeldLease,
     mark::{PendingMark, WriteOutcome},
     row::Row,
     shared::RelayShared,
@@ -41,8 +40,6 @@ use tokio::{
 struct FinishedRow {
     mark: PendingMark,
     row: Arc<Row>,
-    /// The guard that keeps the row's lease renewed while the row waits for calls of batch handlers.
-    lease: Option<HeldLease>,
 }
 
 /// Makes first tries, and holds back the marks of their rows meanwhile. Each *round* is a task that takes the rows
@@ -113,7 +110,7 @@ impl FirstTries {
         if self.handlers.is_empty() || !mark.transition().has_result() {
             return Some(mark);
         }
-        let mut finished = FinishedRow { mark, row, lease: None };
+        let finished = FinishedRow { mark, row };
         let may_try = self.handed_over_to(&finished).any(|handler| self.may_try(&finished.row, handler));
         if !may_try && !self.runs.contains_key(&finished.row.run) {
             return Some(self.release_mark(finished));
@@ -124,7 +121,6 @@ impl FirstTries {
         *self.runs.entry(finished.row.run).or_default() += 1;
         self.rows += 1;
         self.payload_bytes += finished.row.task.claimed.envelope.payload.len() as u64;
-        finished.lease = Some(finished.row.hold_lease(&self.shared));
         self.waiting.push(finished);
         None
     }

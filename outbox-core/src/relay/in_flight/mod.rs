@@ -221,9 +221,11 @@ impl InFlight {
                     self.tasks.spawn(Origin::inherit(handle_run(self.shared.clone(), run)));
                 }
                 // An interrupted row can be reported twice.
-                Some(TaskMessage::Ended(number, transition)) => {
+                Some(TaskMessage::Ended(number, transition, lease)) => {
                     if let Some((row, _)) = self.rows.remove(&number) {
-                        return (self.end(&row, transition), Some(row));
+                        let mut mark = self.end(&row, transition);
+                        mark.lease = lease.or_else(|| Some(row.hold_lease(&self.shared)));
+                        return (mark, Some(row));
                     }
                 }
                 None => unreachable!("the loop has a sender too"),
@@ -313,7 +315,7 @@ impl InFlight {
         // A handler that blocks its thread can't be aborted; it is left behind.
         drop(timeout(CLEANUP_TIMEOUT, self.tasks.shutdown()).await);
         for number in self.rows.keys() {
-            drop(self.to_loop.send(TaskMessage::Ended(*number, None)));
+            drop(self.to_loop.send(TaskMessage::Ended(*number, None, None)));
         }
     }
 
