@@ -52,7 +52,7 @@ pub use crate::{
         Announcement, BLOCKED, BackfillDefinition, Behind, CLOCK_TOLERANCE, ClaimRequest, Claimed, Consent,
         Control, EffectChange, Ended, JUST_CLAIMED, LockedRow, MAX_CANDIDATES, Mark, MarkReport, MarksHeldUp,
         PermitRequest, Permits, PurgeCursor, PurgePart, Queue, QueuedRow, RAISED_AGGREGATE_HEADER,
-        RAISED_HEADER_PREFIX, Rate, Registry, RegistryUpdate, Renewal, RenewalReport, RetryFailing,
+        RAISED_HEADER_PREFIX, Rate, Registry, RegistryUpdate, Renewal, RenewalReport, Replays, RetryFailing,
         RetryReport, ScheduleAdvance, ScheduleCursors, Selection, WITHOUT_TURN, catch_up, delivery,
         shown_as_uncertain, with_time_limit,
     },

@@ -44,8 +44,8 @@ impl<'a, S: OutboxOperator> Requests<'a, S> {
         filter
     }
 
-    /// Replays all dead letters of the endpoint, and returns their number. They arrive in any order, and their
-    /// `give_up_after` period restarts.
+    /// Replays all dead letters of the endpoint, and returns their number. The requests of one ordering key arrive
+    /// in their order, and their `give_up_after` period restarts.
     ///
     /// # Errors
     ///

@@ -47,7 +47,9 @@ pub(super) async fn run(context: &mut Context<'_>, args: &args::Replay) -> Resul
         return replay_matching(context, args, replay).await;
     }
 
-    let ids = row_ids(&args.ids);
+    // Oldest first, because relays start the replays of one transaction before the next has stored its own.
+    let mut ids = row_ids(&args.ids);
+    ids.sort_by_key(|id| (id.is_delivery(), id.0.unsigned_abs()));
     let selected = selection::of_ids(context, &ids, RowState::replay).await;
     match &selected {
         Ok(selected) => {

@@ -7,7 +7,7 @@
 //! message of another one on, as an event that only the other one claims.
 //!
 //! The unreadable messages of one key share an ordering key, which no readable message has. The first is
-//! a dead letter and the others wait behind it, because replays have no order. Even their own consumer passes them on:
+//! a dead letter and the others wait behind it, because a replay keeps no order with other rows. Even their own consumer passes them on:
 //! if it stored the event directly, that would overtake the messages that another consumer has passed on.
 
 use super::{

@@ -6,7 +6,7 @@ use crate::{
     row::RowId,
     store::{
         Control, HeaderFilter, OutboxStore, RegisteredHandler, RegistryUpdate,
-        catch_up::{Job, KeyNote, Reached, Repeats, Step},
+        catch_up::{Job, KeyNote, Omission, Reached, Repeats, Step},
         delivery::queue_key,
         suggestion,
     },
@@ -138,8 +138,9 @@ impl Keys {
 }
 
 impl CatchUpReport {
-    fn of(Step { job, repeats, .. }: Step, keys: Keys) -> Self {
-        let rows = job.named.into_iter().map(|(id, why)| (RowId(id), why)).collect();
+    fn of(Step { job, repeats, unrecorded, .. }: Step, keys: Keys) -> Self {
+        let rows = job.named.into_iter().map(|(id, why)| (RowId(id), why));
+        let rows = rows.chain(unrecorded.into_iter().map(|id| (id, Omission::Unrecorded))).collect();
         let busy_keys = job.busy_keys.unwrap_or_default().into_keys().collect();
         Self {
             events: job.events,

@@ -5,8 +5,8 @@
 //!
 //! * A claim takes an unbroken run from the first live row of a key. The first row that isn't dispatched ends the run:
 //!   the relay releases the rows behind it.
-//! * A dead letter blocks its key until it is resolved, unless its event says `on_dead = proceed`. Its replay doesn't
-//!   wait for the key.
+//! * A dead letter blocks its key until it is resolved, unless its event says `on_dead = proceed`. Its replay waits
+//!   only for the replays of the key's earlier dead letters.
 //! * A row that the relay has no handler for blocks its key for that relay.
 //! * The order of *first completions* is kept. A relay that lost its lease can repeat rows; `claims` distinguishes it
 //!   from the new owner.

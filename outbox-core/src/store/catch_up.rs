@@ -20,7 +20,7 @@ use crate::{
     row::{ErrorClass, HandlerState, Progress, RowId},
     tuning::MAX_CHUNK_ROWS,
 };
-use chrono::{DateTime, Utc};
+use chrono::{DateTime, TimeDelta, Utc};
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
@@ -80,6 +80,11 @@ pub struct PastRow {
     pub ended_at: Option<DateTime<Utc>>,
     /// When the row became a dead letter.
     pub died_at: Option<DateTime<Utc>>,
+    /// When the newest row of the message last became due. Its last claim came later.
+    pub due_at: DateTime<Utc>,
+    /// The last fencing token of the newest row of the message. A new delivery continues from it, or from a higher one of a
+    /// delivery that it replaces.
+    pub claims: i64,
     /// The state of the message's latest replay, or of its original row if there is no replay.
     pub state: Past,
     /// Whether the newest row of the message is an unresolved dead letter.
@@ -154,8 +159,11 @@ pub struct Step {
     proceed: BTreeSet<String>,
     /// Event types that a live relay handles. For other types, it is unknown whether a dead letter blocks its key.
     known: BTreeSet<String>,
-    /// When the handler was subscribed to each version of its events, if that is recorded.
-    subscribed: BTreeMap<EventName, DateTime<Utc>>,
+    /// When the handler was subscribed to each version of its events, if that is recorded: from before the commit until after it.
+    subscribed: BTreeMap<EventName, Range<DateTime<Utc>>>,
+    /// The first rows that were left out as [`Omission::Unrecorded`]. The job only counts them, because relays that lack this reason
+    /// have to read it too.
+    pub(crate) unrecorded: Vec<RowId>,
     /// A period in which the handler was paused without a break.
     paused: Option<Range<DateTime<Utc>>>,
     /// The events that the handler had got outside those subscriptions when the job began.
@@ -188,6 +196,7 @@ impl Step {
             proceed: BTreeSet::new(),
             known: BTreeSet::new(),
             subscribed: BTreeMap::new(),
+            unrecorded: Vec::new(),
             paused: None,
             covered: Vec::new(),
             repeats: Repeats::default(),
@@ -213,9 +222,9 @@ impl Step {
         for handler in control.registered(&self.job.handler) {
             self.names.extend(handler.subscriptions().map(|(name, _)| name.clone()));
             let times =
-                handler.reads().filter_map(|event| handler.subscribed_since(&event).map(|at| (event, at)));
+                handler.reads().filter_map(|event| handler.subscribed_during(&event).map(|at| (event, at)));
             // A subscription without a stored time, such as that of an unnamed program, has the current time.
-            self.subscribed.extend(times.filter(|(_, at)| *at != control.at));
+            self.subscribed.extend(times.filter(|(_, at)| at.start != control.at));
         }
         let own = Pause::Handler(self.job.handler.clone());
         if let Some(since) = control.pauses_like(&own).map(|entry| entry.since).min() {
@@ -285,14 +294,15 @@ impl Step {
             None => until.is_none(),
         };
         let is_missed = row.is_unhandled && !(*skips_repeats && row.progress.contains_key(&self.job.handler));
+        is_past && (is_missed || !only_unhandled) && is_in_time && self.selects(row) && self.is_in_round(row)
+    }
+
+    /// Whether this step selects the rows with the event, the header and the receivers of `row`.
+    fn selects(&self, row: &PastRow) -> bool {
         !self.only_stores
-            && is_past
-            && (is_missed || !only_unhandled)
-            && is_in_time
             && row.has_header
             && self.is_receiver(row)
             && self.events.contains_key(&*row.event.name)
-            && self.is_in_round(row)
     }
 
     /// Returns the rows to copy into the handler's queue as deliveries, and adds them to the job's counters.
@@ -373,13 +383,28 @@ impl Step {
         let header = self.job.header.as_ref().filter(|_| row.has_header);
         let covering =
             || self.covered.iter().filter(|record| record.may_include(&row.event.name, ended_at, header));
-        let subscribed = self.subscribed.get(&row.event).map(|since| self.first_call(*since));
+        let subscribed = self.subscribed.get(&row.event).map(|at| self.first_call(at.start));
         let caught_up = covering().filter(|record| record.is_certain(header)).map(|record| record.since);
         match caught_up.chain(subscribed.filter(|since| *since <= ended_at)).min() {
             Some(since) => Had::Since(since),
             None if subscribed.is_none() || covering().next().is_some() => Had::Unknown,
             None => Had::No,
         }
+    }
+
+    /// Whether `until` leaves a row out as a repeat, although a relay can have claimed it before the handler was subscribed. A handler
+    /// with `Tx` records itself in the row's progress, so no event that it has had is in doubt.
+    fn may_be_missed(&self, row: &PastRow) -> bool {
+        let Some((until, subscribed)) = self.job.until.zip(self.subscribed.get(&row.event)) else {
+            return false;
+        };
+        let ended_at = row.ended_at.unwrap_or(DateTime::<Utc>::MAX_UTC);
+        let earliest = row.due_at.min(subscribed.start - TimeDelta::microseconds(1));
+        matches!(row.state, Past::Leased | Past::Dispatched)
+            && (row.due_at <= subscribed.end && subscribed.start <= ended_at)
+            && (earliest..subscribed.start).contains(&until)
+            && !(row.is_unhandled || self.job.only_unhandled || row.progress.contains_key(&self.job.handler))
+            && self.selects(row)
     }
 
     /// Returns the earliest time at which the handler can have been called through a subscription from the time `since`. If it was
@@ -427,6 +452,11 @@ impl Step {
     /// Unless this is a dry run, the store then writes the job, or deletes it at its [end](Reached::End), in the
     /// transaction that adds the deliveries. The write succeeds only if the stored job still has the previous token.
     pub fn advance(&mut self, rows: &[PastRow]) {
+        let missed = rows.iter().filter(|row| !self.is_repeated() && self.may_be_missed(row));
+        let missed: Vec<_> = missed.map(|row| row.id).collect();
+        self.job.left_out += missed.len() as u64;
+        self.unrecorded.extend(missed);
+        self.unrecorded.truncate(MAX_LISTED_OMISSIONS.saturating_sub(self.job.named.len()));
         let only_stored = std::mem::take(&mut self.only_stores);
         self.note_keys(if only_stored { &[] } else { rows });
         let job = &mut self.job;

@@ -104,16 +104,20 @@ pub enum Omission {
     Overtaken,
     /// The event is a dead letter that the handler hasn't processed. Only a replay delivers it.
     Dead,
+    /// `until` excludes the event, which was due before the handler was subscribed and finished afterwards. It isn't recorded whether
+    /// the handler has had it, or a relay without the handler had already claimed it.
+    Unrecorded,
 }
 
 impl Omission {
-    /// Returns the reason as text: `skipped`, `too-late`, `overtaken` or `dead`.
+    /// Returns the reason as text: `skipped`, `too-late`, `overtaken`, `dead` or `unrecorded`.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Skipped => "skipped",
             Self::TooLate => "too-late",
             Self::Overtaken => "overtaken",
             Self::Dead => "dead",
+            Self::Unrecorded => "unrecorded",
         }
     }
 }

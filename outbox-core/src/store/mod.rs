@@ -35,7 +35,9 @@ pub(crate) use header::is_owner_header;
 pub use header::{HeaderFilter, RAISED_AGGREGATE_HEADER, RAISED_HEADER_PREFIX};
 pub use permits::{PermitRequest, Permits, Rate};
 pub use purge_cursor::{PurgeCursor, PurgePart};
-pub use queue::{BLOCKED, Behind, JUST_CLAIMED, LockedRow, Queue, QueuedRow, Selection, WITHOUT_TURN};
+pub use queue::{
+    BLOCKED, Behind, JUST_CLAIMED, LockedRow, Queue, QueuedRow, Replays, Selection, WITHOUT_TURN,
+};
 pub use registry::{Ended, HandlerSets, Registry};
 pub(crate) use registry::{Evidence, RegisteredHandler, suggestion};
 pub use requests::{
@@ -126,7 +128,8 @@ pub trait OutboxStore: Send + Sync + 'static {
     fn claims_at_once(&self) -> bool;
 
     /// Claims due rows with an ordering key: for each key, consecutive rows starting at its first unfinished row (see
-    /// `spi::key_order`). Keys of crashed relays are included, as far as `recovery` allows.
+    /// `spi::key_order`). Keys of crashed relays are included, as far as `recovery` allows. The replays of a key are a
+    /// sequence of their own, in the order of their dead letters.
     ///
     /// The rows are returned in the order of their ids. The relay runs the rows of one key sequentially. If a row isn't
     /// dispatched, the relay releases the later rows of its key.

@@ -6,6 +6,9 @@
 //!
 //! A store first reads the [`Queue`] without locks. Then it locks keys and their first rows, lets [`Selection`] choose,
 //! and passes the turn of each key on.
+//!
+//! The replays of a key form a second sequence with its own turn, in the order of the dead letters that they repeat. They don't wait
+//! for the key's other rows. A store finds them through the key's unresolved dead letters, so that it needn't read past those rows.
 
 use super::ClaimRequest;
 use crate::{
@@ -26,12 +29,16 @@ use std::{
 pub const WITHOUT_TURN: Duration = Duration::from_hours(24);
 
 /// How long claims skip the first row that a dead letter blocks. The row is then checked again, because a newer build
-/// may allow events to pass that dead letter.
+/// may allow events to pass that dead letter. Replays wait behind each other for the same time, because relays that don't order
+/// replays pass no turn on.
 pub const BLOCKED: Duration = Duration::from_mins(10);
 
 /// How long an ordering key counts as just claimed, so that its waiting rows aren't postponed. If a scan finds only
 /// such rows, the store searches key by key, so that keys with many rows don't starve others.
 pub const JUST_CLAIMED: Duration = Duration::from_secs(1);
+
+/// The ids of replays, by ordering key.
+pub type Replays = BTreeMap<String, Vec<RowId>>;
 
 /// The state of the row that precedes a queued row in its ordering key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,7 +62,7 @@ pub struct QueuedRow {
     pub key: String,
     /// The time from which claims consider the row. Claims scan rows in the order of this time.
     pub turn_at: DateTime<Utc>,
-    /// Whether the row replays a dead letter. A replay doesn't wait for other rows of its key.
+    /// Whether the row replays a dead letter. A replay waits only for other replays of its key.
     pub is_replay: bool,
     /// The state of the row that precedes this row in its ordering key.
     pub behind: Behind,
@@ -69,8 +76,8 @@ pub struct Queue {
     /// The ordering keys whose scanned rows all wait behind earlier rows. The store postpones the scanned rows, so that
     /// later scans skip them.
     pub behind: BTreeSet<String>,
-    /// The ids of the scanned rows that replay dead letters.
-    pub replays: Vec<RowId>,
+    /// The scanned rows that replay dead letters.
+    pub replays: Replays,
     /// When the oldest row became due.
     pub oldest: Option<DateTime<Utc>>,
     /// The number of scanned rows.
@@ -92,7 +99,7 @@ impl Queue {
         self.len += 1;
         self.oldest = self.oldest.or(Some(turn_at));
         if is_replay {
-            return self.replays.push(id);
+            return self.replays.entry(key).or_default().push(id);
         }
         let others = self.by_key.entry(key.clone()).or_default();
         let has_head = others.first().is_some_and(|first| self.heads.contains(first));
@@ -124,6 +131,21 @@ impl Queue {
     /// Returns the scanned rows of the given keys, except rows that are first in their key.
     pub fn rows_behind<'a>(&'a self, keys: &'a [&String]) -> impl Iterator<Item = RowId> + 'a {
         self.rows_of(keys).filter(|id| !self.heads.contains(id))
+    }
+
+    /// Returns the replays that a claim can take from each of `keys`, oldest run first. `first` has the first unfinished replays of
+    /// the keys, in their order. It lacks a key whose dead letters were deleted, so the scanned replays stand in for them.
+    pub fn replay_runs(&self, keys: &[&String], first: &Replays) -> Vec<Vec<RowId>> {
+        let replays = keys.iter().filter_map(|key| first.get(*key).or(self.replays.get(*key)));
+        // Relays call and mark the rows of a run in the order of their ids.
+        let runs = replays.filter_map(|ids| ids.chunk_by(|earlier, later| earlier < later).next());
+        runs.collect::<BTreeSet<_>>().into_iter().map(<[RowId]>::to_vec).collect()
+    }
+
+    /// Returns the scanned replays that lose their turn, because the first unclaimed replay of their key is another one: `next`.
+    pub fn replays_behind(&self, next: &Replays) -> Vec<RowId> {
+        let scanned = next.iter().filter_map(|(key, next)| Some((self.replays.get(key)?, next)));
+        scanned.flat_map(|(ids, next)| ids.iter().copied().filter(move |id| !next.contains(id))).collect()
     }
 }
 
@@ -203,21 +225,31 @@ impl<'a> Selection<'a> {
         self.request
     }
 
-    /// Selects the rows to claim. `rows` is sorted by id, and contains replays of dead letters and the first
-    /// `rows_per_key` + 1 rows of each ordering key in `keys`. A key without rows is recorded as blocked by a dead
-    /// letter.
-    pub fn choose(&mut self, keys: &[&String], rows: Vec<LockedRow>, rows_per_key: usize) {
+    /// Selects the rows to claim. `rows` is sorted by id, and contains the rows of [`Queue::replay_runs`] that could be locked, and the
+    /// first `rows_per_key` + 1 rows of each ordering key in `keys`. A key without rows is recorded as blocked by a dead letter.
+    pub fn choose(
+        &mut self,
+        keys: &[&String],
+        replays: &[Vec<RowId>],
+        rows: Vec<LockedRow>,
+        rows_per_key: usize,
+    ) {
         let mut by_key: HashMap<String, Vec<LockedRow>> = HashMap::new();
+        let mut by_id = HashMap::new();
         for row in rows {
-            if !row.is_replay {
+            if row.is_replay {
+                by_id.insert(row.id, row);
+            } else {
                 by_key.entry(row.key.clone()).or_default().push(row);
-            } else if !self.recover_if_suspect(&row) && self.is_ready(&row) {
-                self.take(&row);
             }
+        }
+        for ids in replays {
+            let run: Vec<_> = ids.iter().map_while(|id| by_id.remove(id)).collect();
+            self.choose_run(None, &run, rows_per_key);
         }
         for key in keys {
             match by_key.remove(*key) {
-                Some(rows) => self.choose_run(key, &rows, rows_per_key),
+                Some(rows) => self.choose_run(Some(key), &rows, rows_per_key),
                 None => drop(self.blocked.insert((*key).clone())),
             }
         }
@@ -232,8 +264,8 @@ impl<'a> Selection<'a> {
     }
 
     /// Selects the consecutive claimable rows at the start of a key. A row that may have crashed its relay is claimed
-    /// without its successors.
-    fn choose_run(&mut self, key: &str, rows: &[LockedRow], rows_per_key: usize) {
+    /// without its successors. `key` is `None` for replays, which leave the turns of the key's other rows alone.
+    fn choose_run(&mut self, key: Option<&String>, rows: &[LockedRow], rows_per_key: usize) {
         let live: Vec<_> = rows.iter().filter(|row| !row.is_finished).collect();
         let Some(first) = live.first() else { return };
         // Rows of a key run one after the other, so only the first one was running.
@@ -243,14 +275,14 @@ impl<'a> Selection<'a> {
         }
         // The key keeps its position even if this claim is full, so the next claim finds it.
         if first.is_claimed || self.is_ready(first) {
-            self.served.insert(key.to_owned());
+            self.served.extend(key.cloned());
         }
         let state =
             |row: &&LockedRow| if self.is_ready(row) { KeyRowState::Ready } else { KeyRowState::Blocking };
         let states: Vec<_> = live.iter().map(state).collect();
         let taken = run(&states, rows_per_key).take_while(|index| self.take(live[*index])).count();
         if taken == live.len() && rows.len() <= rows_per_key {
-            self.emptied.insert(key.to_owned(), first.id);
+            self.emptied.extend(key.map(|key| (key.clone(), first.id)));
         }
     }
 
@@ -355,7 +387,7 @@ mod tests {
             row(4, "backoff", false, false),
         ];
         let mut selection = Selection::new(&request, Recovery::Beside { slots: 1, single: true });
-        selection.choose(&names.iter().collect::<Vec<_>>(), rows, 1);
+        selection.choose(&names.iter().collect::<Vec<_>>(), &[], rows, 1);
         assert_eq!(selection.claimed, [RowId(1)]);
         let keep: Vec<_> = selection.served.iter().map(String::as_str).collect();
         assert_eq!(keep, ["claimed", "free", "no room"]);
@@ -369,7 +401,7 @@ mod tests {
         let request = request(&routes);
         let mut selection = Selection::new(&request, Recovery::Beside { slots: 1, single: true });
         let key = "k".to_owned();
-        selection.choose(&[&key], vec![row(&event, 2, "k", true, false)], 1);
+        selection.choose(&[&key], &[], vec![row(&event, 2, "k", true, false)], 1);
         for (head, is_emptied) in [(1, false), (2, true)] {
             let mut queue = Queue::default();
             let turn_at = DateTime::UNIX_EPOCH;

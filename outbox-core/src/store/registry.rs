@@ -2,11 +2,15 @@
 //! builds, so a subscription ends only explicitly.
 
 use super::{coverage::Coverage, delivery::queue_name};
-use crate::{event::EventName, tuning::RESTART_GRACE_PERIOD};
+use crate::{
+    event::EventName,
+    tuning::{RESTART_GRACE_PERIOD, STORE_TIMEOUT},
+};
 use chrono::{DateTime, Utc};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Range,
     time::Duration,
 };
 
@@ -39,6 +43,10 @@ pub(crate) struct RegisteredHandler {
     pub(crate) registered_by: String,
     /// When a relay or a command last needed the handler's own queue of event copies. The idle timeout starts then.
     pub(crate) needed_at: Option<DateTime<Utc>>,
+    /// A time just after the commit of the handler's newest subscriptions, if other relays were running. Until the commit, their claims
+    /// omit the handler.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    confirmed_at: Option<DateTime<Utc>>,
     pub(crate) retired_by: Option<String>,
     /// The handler's subscriptions, by event name.
     pub(crate) events: BTreeMap<String, Subscription>,
@@ -172,6 +180,14 @@ impl RegisteredHandler {
         subscription.since.get(&event.version).copied()
     }
 
+    /// Returns the period in which the subscription to this version became visible to the claims of other relays.
+    pub(crate) fn subscribed_during(&self, event: &EventName) -> Option<Range<DateTime<Utc>>> {
+        let since = self.subscribed_since(event)?;
+        // Any other confirmation belongs to another subscription.
+        let confirmed_at = self.confirmed_at.filter(|at| (since..since + 4 * STORE_TIMEOUT).contains(at));
+        Some(since..confirmed_at.unwrap_or(since))
+    }
+
     /// Ends the handler's subscription to `event`, or all its subscriptions if `event` is `None`.
     pub(crate) fn retire(&mut self, event: Option<&str>, by: &str) {
         for (name, subscription) in &mut self.events {
@@ -246,6 +262,17 @@ impl Registry {
         }
     }
 
+    /// Records that the subscriptions which began in `period` were committed at its end. Returns whether there are any.
+    pub(crate) fn confirm(&mut self, period: &Range<DateTime<Utc>>) -> bool {
+        let is_new = |own: &Subscription| own.since.values().any(|since| period.contains(since));
+        let new = self.handlers.values_mut().filter(|handler| handler.events.values().any(is_new));
+        let mut has_new = false;
+        for handler in new {
+            (handler.confirmed_at, has_new) = (Some(period.end), true);
+        }
+        has_new
+    }
+
     /// Returns the ids of the handlers that must receive an event. `names` has the event's name first, then its names
     /// in other builds.
     pub(crate) fn owed<'a>(&'a self, names: &'a [&str], version: u16) -> impl Iterator<Item = &'a str> {
@@ -269,7 +296,7 @@ impl Registry {
         let rules = |registry: &Self| {
             let mut registry = registry.clone();
             for handler in registry.handlers.values_mut() {
-                handler.needed_at = None;
+                (handler.needed_at, handler.confirmed_at) = (None, None);
                 for subscription in handler.events.values_mut() {
                     subscription.since.clear();
                     subscription.reads.values_mut().for_each(|time| *time = DateTime::UNIX_EPOCH);

@@ -54,10 +54,10 @@ fn is_delivery(row: &OutboxRow) -> bool {
 }
 
 /// Whether a row is a delivery that has failed, waited or been replayed, or has an operator's reason. Such a row is kept
-/// after its success, which it records.
+/// after its success, which it records. So is a catch-up's delivery with a raised fencing token, from which the next one continues.
 pub(super) fn has_history(row: &OutboxRow) -> bool {
-    let has_reason = row.operated.as_ref().is_some_and(|action| action.reason.is_some());
-    is_delivery(row) && (row.last_error.is_some() || row.replay > 0 || row.attempts > 1 || has_reason)
+    let is_kept = row.operated.as_ref().is_some_and(|action| action.reason.is_some() || row.claims > 2);
+    is_delivery(row) && (row.last_error.is_some() || row.replay > 0 || row.attempts > 1 || is_kept)
 }
 
 /// Whether a state change deletes a claimed row. Call it before [`apply`](super::apply).
@@ -138,6 +138,8 @@ pub fn past_row(row: &OutboxRow, newest: &OutboxRow, has_header: bool) -> PastRo
         key: row.envelope.ordering_key.clone(),
         ended_at: if is_dead { row.resolved_at } else { row.finished_at },
         died_at: if is_dead { row.finished_at } else { None },
+        due_at: newest.available_at,
+        claims: newest.claims,
         state: past(newest),
         is_dead_letter: is_unresolved(newest),
         is_unhandled: is_unhandled(row),

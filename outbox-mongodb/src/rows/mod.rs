@@ -11,6 +11,7 @@ mod values;
 pub(crate) use document::{Stored, dispatched, progress_entry, queue_of, queued_event, queues_of, touched};
 pub(crate) use insert::{insert, insert_events, lock};
 pub(crate) use read::{
-    Fields, by_ids, copies_of, first_of_keys, first_rows, live_queues, of_messages, read, unresolved,
+    Fields, by_ids, copies_of, first_of_keys, first_replays, first_rows, live_queues, of_messages, read,
+    unresolved,
 };
 pub(crate) use values::{Reader, binary, date, ids};

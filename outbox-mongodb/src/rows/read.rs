@@ -106,6 +106,32 @@ pub(crate) async fn first_rows(
     Ok(by_key)
 }
 
+/// Returns the first unfinished replays that match `filter`, up to `rows` for each ordering key and in the order of their dead
+/// letters. Outside a transaction, it can miss a new replay and find a later one.
+pub(crate) async fn first_replays(
+    db: &Db,
+    table: Table,
+    keys: &[&String],
+    mut filter: Document,
+    rows: usize,
+) -> Result<Vec<Stored>> {
+    filter.extend(doc! { "queue": { "$exists": true }, "$expr": { "$eq": ["$event_type", "$$name"] } });
+    let replay = doc! {
+        "from": db.name(Name::Rows(table)), "localField": "message_id", "foreignField": "message_id", "as": "copy",
+        "let": { "name": "$event_type" }, "pipeline": [{ "$match": filter }, Fields::State.stage()],
+    };
+    let stages = vec![
+        doc! { "$match": { "unresolved": true, "replay": 0 } },
+        doc! { "$sort": { "ordering_key": 1, "_id": 1 } },
+        doc! { "$lookup": replay },
+        doc! { "$unwind": "$copy" },
+        doc! { "$limit": i64::try_from(rows).unwrap_or(i64::MAX) },
+        doc! { "$replaceWith": "$copy" },
+    ];
+    let keys = keys.iter().copied().cloned().collect();
+    read(db.for_each(Name::Rows(table), "ordering_key", keys, stages), Fields::All).await
+}
+
 /// Returns the first unfinished row of up to `keys` ordering keys after the cursor `after`, sorted by key. An
 /// empty cursor starts at the first key.
 pub(crate) async fn first_of_keys(db: &Db, table: Table, after: &str, keys: usize) -> Result<Vec<Stored>> {

@@ -14,7 +14,7 @@ use crate::{
         Db, MAX_TRANSACTION_BYTES, Name, Query, Result, Time, Update, back_off_after_conflict, is_cache_full,
         number,
     },
-    rows::{Fields, Stored, by_ids, copies_of, date, first_rows, lock, of_messages, read, unresolved},
+    rows::{Fields, Stored, by_ids, copies_of, date, first_replays, first_rows, lock, of_messages, read},
     setup::index,
 };
 use mongodb::bson::{Document, doc};
@@ -141,7 +141,10 @@ async fn apply_step(tx: Db, mut step: Step, scanned: i64, hold: &Hold, now: Time
     if !step.dry_run {
         let replaced = chosen.iter().filter_map(|id| copies.get(id)).flatten();
         history::delete_with_rows(&tx, Table::Deliveries, replaced.collect::<Vec<_>>()).await?;
-        add(&tx, &step, chosen, now).await?;
+        let token = |row: &PastRow| {
+            copies.get(&row.id).into_iter().flatten().map(|copy| copy.row.claims).fold(row.claims, i64::max)
+        };
+        add(&tx, &step, chosen, rows.iter().map(|row| (row.id, token(row))).collect(), now).await?;
     }
     step.advance(&rows);
     if step.is_stored {
@@ -247,22 +250,12 @@ async fn with_states(
     Ok((firsts, rows))
 }
 
-/// Returns the ordering keys among `keys` that have a claimed row. Replays aren't in the index of keys, so they are
-/// found through the dead letters that they repeat.
+/// Returns the ordering keys among `keys` that have a claimed row.
 async fn claimed_keys(tx: &Db, keys: &BTreeSet<String>) -> Result<BTreeSet<String>> {
-    let keys = Vec::from_iter(keys.clone());
-    let dead = read(
-        unresolved(tx, Table::Outbox, doc! { "ordering_key": { "$in": &keys } }),
-        Fields::WithoutPayload,
-    )
-    .await?;
-    let replays =
-        of_messages(tx, Table::Outbox, dead.iter().map(|dead| dead.row.envelope.message_id).collect())
-            .await?;
-    let leased = first_rows(tx, Table::Outbox, keys, doc! { "lease": { "$exists": true } }, 1).await?;
-    let replaying =
-        replays.iter().filter(|stored| stored.row.lease.is_some()).filter_map(Stored::key).map(str::to_owned);
-    Ok(leased.into_keys().chain(replaying).collect())
+    let leased = doc! { "lease": { "$exists": true } };
+    let replays = first_replays(tx, Table::Outbox, &Vec::from_iter(keys), leased.clone(), 1).await?;
+    let others = first_rows(tx, Table::Outbox, Vec::from_iter(keys.clone()), leased, 1).await?;
+    Ok(others.into_keys().chain(replays.iter().filter_map(Stored::key).map(str::to_owned)).collect())
 }
 
 /// Returns the ordering keys among `keys` for which the handler has an unfinished delivery or a dead letter that the job doesn't
@@ -276,17 +269,13 @@ async fn mixed_keys(tx: &Db, job: &Job, keys: &BTreeSet<String>) -> Result<BTree
     });
     let event = job.event.as_ref().map(|event| doc! { "event_type": queue_name(&job.handler, event) });
     let selected: Vec<_> = header.into_iter().chain(event).collect();
-    let mut other = if job.is_limited() {
-        doc! {}
+    let other = if job.is_limited() {
+        Document::new()
     } else {
         doc! { "$nor": [{ "$and": selected }] }
     };
-    let queued: Vec<_> = keys.iter().map(|key| queue_key(&job.handler, key)).collect();
-    let live = first_rows(tx, Table::Deliveries, queued.clone(), other.clone(), 1).await?;
-    other.insert("ordering_key", doc! { "$in": queued });
-    let dead = read(unresolved(tx, Table::Deliveries, other), Fields::State).await?;
-    let found: BTreeSet<_> =
-        live.into_keys().chain(dead.into_iter().filter_map(|dead| dead.row.envelope.ordering_key)).collect();
+    let queued: BTreeSet<_> = keys.iter().map(|key| queue_key(&job.handler, key)).collect();
+    let found = deliveries::open_keys(tx, &queued, other).await?;
     Ok(keys.iter().filter(|key| found.contains(&queue_key(&job.handler, key))).cloned().collect())
 }
 
@@ -308,7 +297,14 @@ async fn deliveries_of(tx: &Db, handler: &str, rows: &[Stored]) -> Result<BTreeM
     Ok(by_row)
 }
 
-async fn add(tx: &Db, step: &Step, chosen: Vec<RowId>, now: Time) -> Result<()> {
+/// Adds the deliveries of the chosen events. `tokens` has the fencing token from which each continues.
+async fn add(
+    tx: &Db,
+    step: &Step,
+    chosen: Vec<RowId>,
+    tokens: BTreeMap<RowId, i64>,
+    now: Time,
+) -> Result<()> {
     let rows = by_ids(tx, Table::Outbox, chosen, doc! {}, Fields::All).await?;
     let keys: BTreeSet<_> = rows.iter().filter_map(Stored::key).map(str::to_owned).collect();
     let handler = &step.job.handler;
@@ -322,8 +318,9 @@ async fn add(tx: &Db, step: &Step, chosen: Vec<RowId>, now: Time) -> Result<()> 
     tx.update(Name::Rows(Table::Outbox), updates).await?;
     let action = operated(&step.job.by, step.job.reason.as_deref());
     let delivery = |stored: Stored| {
+        let claims = tokens[&stored.id()];
         let mut delivery = new_delivery(handler, &stored.into_row()?, Some(action.clone()), now);
-        delivery.give_up_at = None;
+        (delivery.give_up_at, delivery.claims) = (None, claims);
         Ok(delivery)
     };
     deliveries::add(tx, rows.into_iter().map(delivery).collect::<Result<_>>()?, now).await?;

@@ -5,7 +5,7 @@ use crate::{
     db::{Db, Name, Result, Time},
     rows::{Fields, Stored, first_rows, insert, lock, of_messages, read, unresolved},
 };
-use mongodb::bson::doc;
+use mongodb::bson::{Document, doc};
 use outbox_core::{
     MessageId, OutboxRow,
     operate::HandlerState,
@@ -110,13 +110,16 @@ async fn reassign_message_ids(tx: &Db, deliveries: Vec<Stored>, now: Time) -> Re
 }
 
 /// Returns the ordering keys among `keys` that have an unfinished row, or a dead letter that needs attention, in the
-/// per-handler queues. Dead letters are read last, because a row can die between the two reads. An unfinished replay is
+/// per-handler queues, which matches `filter`. Dead letters are read last, because a row can die between the two reads. An unfinished replay is
 /// found through the dead letter that it repeats.
-pub(super) async fn open_keys(db: &Db, keys: &BTreeSet<String>) -> Result<BTreeSet<String>> {
+pub(super) async fn open_keys(
+    db: &Db,
+    keys: &BTreeSet<String>,
+    mut filter: Document,
+) -> Result<BTreeSet<String>> {
     let keys = Vec::from_iter(keys.clone());
-    let live = first_rows(db, Table::Deliveries, keys.clone(), doc! {}, 1).await?;
-    let dead =
-        read(unresolved(db, Table::Deliveries, doc! { "ordering_key": { "$in": keys } }), Fields::State)
-            .await?;
+    let live = first_rows(db, Table::Deliveries, keys.clone(), filter.clone(), 1).await?;
+    filter.insert("ordering_key", doc! { "$in": keys });
+    let dead = read(unresolved(db, Table::Deliveries, filter), Fields::State).await?;
     Ok(live.into_keys().chain(dead.into_iter().filter_map(|dead| dead.row.envelope.ordering_key)).collect())
 }

@@ -72,6 +72,10 @@ async fn write_successes(db: &Db, table: Table, marks: &[Mark], now: Time) -> Re
                         doc! { "error": { "$exists": false }, "replay": 0, "attempts": { "$lte": 1 } },
                     );
                     filter.insert("operated.reason", doc! { "$not": { "$type": "string" } });
+                    filter.insert(
+                        "$nor",
+                        vec![doc! { "operated": { "$exists": true }, "claims": { "$gt": 2 } }],
+                    );
                 }
                 tx.delete(Name::Rows(table), rows, filter).await?
             } else {

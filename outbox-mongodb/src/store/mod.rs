@@ -302,7 +302,7 @@ impl OutboxStore for MongoStore {
     }
 
     async fn open_queue_keys(&self, keys: &BTreeSet<String>) -> Result<BTreeSet<String>> {
-        deliveries::open_keys(&self.db, keys).await
+        deliveries::open_keys(&self.db, keys, doc! {}).await
     }
 
     async fn next_handled(&self, handler: &str, rows: &[(String, RowId)]) -> Result<BTreeMap<RowId, RowId>> {

@@ -7,14 +7,14 @@
 
 use crate::{
     db::{Db, Name, Result, Time, Update},
-    rows::{Fields, Stored, date, first_rows, ids, read, unresolved},
+    rows::{Fields, Stored, date, first_replays, first_rows, ids, read, unresolved},
     setup::index,
 };
 use mongodb::bson::{doc, oid::ObjectId};
 use outbox_core::{
     RowId,
     spi::{
-        BLOCKED, WITHOUT_TURN,
+        BLOCKED, Queue, Replays, WITHOUT_TURN,
         delivery::Table,
         store_rules::{after, blocks_key},
     },
@@ -67,6 +67,38 @@ pub(super) async fn restore(db: &Db, table: Table, keys: Vec<String>, now: Time)
 /// is written even if it appears claimable, because a concurrent claim may have postponed it.
 pub(super) async fn pass_on(tx: &Db, table: Table, keys: BTreeSet<String>, now: Time) -> Result<()> {
     make_claimable(tx, table, &first_waiting(tx, table, Vec::from_iter(keys)).await?, now).await
+}
+
+/// Makes the first unclaimed replay of each ordering key claimable, and postpones the other replays in `queue`.
+pub(super) async fn pass_on_replays(
+    db: &Db,
+    table: Table,
+    keys: &[&String],
+    queue: &Queue,
+    now: Time,
+) -> Result<()> {
+    if keys.is_empty() {
+        return Ok(());
+    }
+    let unclaimed = doc! { "lease": { "$exists": false } };
+    let mut next = first_replays(db, table, keys, unclaimed.clone(), 1).await?;
+    let behind = queue.replays_behind(&replay_ids(&next));
+    if !behind.is_empty() {
+        let filter =
+            doc! { "_id": { "$in": ids(behind) }, "status": "pending", "turn_at": { "$lte": date(now) } };
+        let change = doc! { "$set": { "turn_at": date(after(now, BLOCKED)) } };
+        db.update(Name::Rows(table), vec![Update::many(filter, change).by_id()]).await?;
+        next = first_replays(db, table, keys, unclaimed, 1).await?;
+    }
+    make_claimable(db, table, &next, now).await
+}
+
+/// Groups the ids of replays by ordering key.
+pub(super) fn replay_ids(replays: &[Stored]) -> Replays {
+    let by_key = replays.chunk_by(|first, next| first.key() == next.key());
+    by_key
+        .map(|rows| (rows[0].key().unwrap_or_default().to_owned(), rows.iter().map(Stored::id).collect()))
+        .collect()
 }
 
 async fn make_claimable(db: &Db, table: Table, rows: &[Stored], now: Time) -> Result<()> {

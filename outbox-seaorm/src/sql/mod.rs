@@ -182,11 +182,12 @@ const SHARED_FRAGMENTS: &[(&str, &str)] = &[
         "r.message_id = @.message_id AND r.event_type = @.event_type AND r.replay > @.replay \
          AND r.resolved_at IS NULL AND r.status <> 'dispatched' LIMIT 1",
     ),
-    // A delivery that succeeds at its first attempt. In the outbox, the fragment is empty.
+    // A delivery that succeeds at its first attempt, unless a catch-up has raised its fencing token. In the outbox, the fragment is empty.
     // `replay` is the last column of an index. Without `+ 0`, PostgreSQL reads all of that index if it expects an empty table.
     (
         "and_without_history",
-        " AND error_class IS NULL AND replay + 0 = 0 AND attempts <= 1 AND operator_reason IS NULL",
+        " AND error_class IS NULL AND replay + 0 = 0 AND attempts <= 1 AND operator_reason IS NULL \
+         AND (operated_by IS NULL OR claims <= 2)",
     ),
     // A claimed, scheduled event whose `available_at` is still its due time. The argument is empty, or a table's alias with its dot.
     // `headers_with_due` sets `Envelope::DUE_HEADER` of such an event, which may have been moved since it was stored.

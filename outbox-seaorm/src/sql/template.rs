@@ -21,6 +21,8 @@ pub(crate) enum Param {
     Each(&'static str, Vec<Params>),
     /// A SQL template that is repeated for each set of parameters, joined by UNION ALL.
     Union(&'static str, Vec<Params>),
+    /// A `WHEN` clause that is repeated for each set of parameters.
+    Cases(&'static str, Vec<Params>),
     /// SQL conditions with their own parameters, joined by AND.
     All(Vec<(&'static str, Params)>),
     /// Constant SQL text.
@@ -150,6 +152,7 @@ impl Writer<'_> {
             Param::Union(text, rows) => {
                 self.separated(" UNION ALL ", rows, |writer, params| writer.fill(text, params));
             }
+            Param::Cases(text, rows) => self.separated(" ", rows, |writer, params| writer.fill(text, params)),
             Param::All(texts) => {
                 self.separated(" AND ", texts, |writer, (text, params)| writer.fill(text, params));
             }

@@ -357,10 +357,19 @@ impl Model<'_> {
 }
 
 /// Rows of the same key that a claimed row would overtake: stored before it, and neither dispatched, resolved, nor
-/// claimed with it. Rows behind a dead letter wait for it, but its replay doesn't.
+/// claimed with it. Rows behind a dead letter wait for it, but its replay waits only for those of earlier rows.
 fn overtaken(before: &[OutboxRow], with_it: &[ClaimedRow], row: &ClaimedRow, proceed: &[&str]) -> Vec<RowId> {
     if row.replay > 0 {
-        return Vec::new();
+        let origin =
+            |message| before.iter().find(|first| first.envelope.message_id == message).map(|first| first.id);
+        let is_earlier = |other: &&OutboxRow| {
+            other.replay > 0
+                && other.finished_at.is_none()
+                && other.envelope.ordering_key == row.envelope.ordering_key
+                && origin(other.envelope.message_id) < origin(row.envelope.message_id)
+                && !with_it.iter().any(|taken| taken.id == other.id && taken.id < row.id)
+        };
+        return before.iter().filter(is_earlier).map(|other| other.id).collect();
     }
     let holds_up = |other: &&OutboxRow| match other.status {
         Status::Dispatched => false,

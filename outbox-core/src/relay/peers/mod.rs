@@ -72,11 +72,18 @@ impl Peers {
         // Register first, because the announcement overwrites the program's stored handlers.
         self.register(true).await?;
         self.announce().await?;
-        let control = self.control().await?;
+        let mut control = self.control().await?;
         // Each relay announces itself before this check, so at least one of two that start together detects the other.
         if self.shares_tables(&control) {
             with_time_limit(STORE_TIMEOUT, self.shared.store.withdraw(&self.shared.name)).await?;
             return Err(RelayError::SharedTables);
+        }
+        // A catch-up needs the time until which other relays can have claimed events without a new handler.
+        let registered = before.at..control.at;
+        if control.relays.len() > 1 && control.registry.confirm(&registered) {
+            let change = |stored: &mut Control| _ = stored.registry.confirm(&registered);
+            let update = RegistryUpdate { change: &change, now: self.shared.now };
+            with_time_limit(STORE_TIMEOUT, self.shared.store.update_registry(&update)).await?;
         }
         log_other_relays(&self.shared.name, self.shared.config.lease, &control.relays);
         self.apply(control).await?;

@@ -54,9 +54,11 @@ impl MemoryStore {
             if let Some(row) = outbox.rows.get_mut(id).filter(|row| is_unhandled(row)) {
                 row.progress.insert(handler.clone(), HandlerState::Done);
             }
-            let row = OutboxRow { give_up_at: None, ..outbox.rows[id].clone() };
-            let replaced = deliveries.rows.values().filter(|copy| is_copy(copy, &row));
-            let replaced: Vec<_> = replaced.map(|copy| copy.id).collect();
+            let mut row = OutboxRow { give_up_at: None, ..outbox.rows[id].clone() };
+            let replaced: Vec<_> = deliveries.rows.values().filter(|copy| is_copy(copy, &row)).collect();
+            let copies = outbox.of_message(&row.envelope).chain(replaced.iter().copied());
+            row.claims = copies.map(|copy| copy.claims).fold(0, i64::max);
+            let replaced: Vec<_> = replaced.iter().map(|copy| copy.id).collect();
             deliveries.delete_with_history(&replaced);
             if let Some(new_id) = deliveries.reassign_colliding_id(&row) {
                 outbox.copy_effects(row.envelope.message_id, new_id, now);

@@ -208,6 +208,7 @@ impl Tables {
         self.rows.values_mut().filter(is_copy).for_each(|row| resolve_if_earlier(row, replay, now));
         if let Some(key) = &envelope.ordering_key {
             self.give_turn(key, now);
+            self.give_replay_turns(&[key], now);
         }
     }
 }

@@ -5,10 +5,12 @@ use crate::{
     operate::{BlockCause, BlockedKey},
     row::{OutboxRow, Recovery, RowId, Status, key_order::rows_per_key},
     store::{
-        BLOCKED, ClaimRequest, Claimed, Control, Queue, QueuedRow, Selection, WITHOUT_TURN, delivery::Table,
+        BLOCKED, ClaimRequest, Claimed, Control, Queue, QueuedRow, Replays, Selection, WITHOUT_TURN,
+        delivery::Table,
     },
     store_rules::{
-        after, behind, blocked_key, blocks_key, dead_cause, give_turn, is_expired, locked, reset, wait_cause,
+        after, behind, blocked_key, blocks_key, dead_cause, give_turn, is_expired, is_unresolved, locked,
+        reset, wait_cause,
     },
     tuning::{MAX_LOOKS, MAX_RUN, MAX_WINDOW},
 };
@@ -97,14 +99,16 @@ impl Tables {
         claimed: &mut Claimed,
     ) {
         let keys: Vec<&String> = queue.keys.iter().take(request.limit as usize).collect();
-        let each = rows_per_key(request.limit, keys.len()).min(MAX_RUN);
+        let replayed: Vec<&String> = queue.replays.keys().collect();
+        let each = rows_per_key(request.limit, keys.len() + replayed.len()).min(MAX_RUN);
+        let replays = queue.replay_runs(&replayed, &self.first_replays(&replayed, |_| true, each + 1));
         let open = keys.iter().filter(|key| !self.is_blocked(request.proceed, key));
         let first = open.flat_map(|key| self.of_key(key).take(each + 1)).map(|row| row.id);
-        let mut ids: Vec<_> = queue.replays.iter().copied().chain(first).collect();
+        let mut ids: Vec<_> = replays.iter().flatten().copied().chain(first).collect();
         ids.sort_unstable();
         let rows = ids.iter().filter_map(|id| self.rows.get(id)).map(|row| locked(row, now)).collect();
         let mut selection = Selection::new(request, recovery);
-        selection.choose(&keys, rows, each);
+        selection.choose(&keys, &replays, rows, each);
         self.apply_recovery(&selection, now, claimed);
         let mut ids = selection.claimed.clone();
         ids.sort_unstable();
@@ -122,8 +126,11 @@ impl Tables {
             waiting.iter().copied().partition(|key| selection.blocked.contains(*key));
         let blocked: Vec<_> = blocked.into_iter().filter_map(|key| self.first_waiting(key)).collect();
         let next: Vec<_> = open.into_iter().filter_map(|key| self.give_turn(key, now)).collect();
-        for id in queue.rows_of(&stuck).filter(|id| !next.contains(id)) {
-            let until = after(now, if blocked.contains(&id) { BLOCKED } else { WITHOUT_TURN });
+        let next_replays = self.give_replay_turns(&replayed, now);
+        let behind = queue.rows_of(&stuck).filter(|id| !next.contains(id));
+        for id in behind.chain(queue.replays_behind(&next_replays)) {
+            let is_brief = blocked.contains(&id) || self.rows[&id].replay > 0;
+            let until = after(now, if is_brief { BLOCKED } else { WITHOUT_TURN });
             let row =
                 self.rows.get_mut(&id).filter(|row| row.status == Status::Pending && row.turn_at <= now);
             if let Some(row) = row {
@@ -150,6 +157,30 @@ impl Tables {
         let next = self.first_waiting(key)?;
         give_turn(self.rows.get_mut(&next)?, now);
         Some(next)
+    }
+
+    /// Makes the first unclaimed replay of each ordering key the next to be claimed, and returns these replays.
+    pub(super) fn give_replay_turns(&mut self, keys: &[&String], now: DateTime<Utc>) -> Replays {
+        let next = self.first_replays(keys, |row| row.lease.is_none(), 1);
+        for id in next.values().flatten() {
+            self.rows.entry(*id).and_modify(|row| give_turn(row, now));
+        }
+        next
+    }
+
+    /// Returns the first `each` unfinished replays of each key that match, in the order of their dead letters.
+    fn first_replays(&self, keys: &[&String], matches: fn(&OutboxRow) -> bool, each: usize) -> Replays {
+        let mut first = Replays::new();
+        for dead in self.rows.values().filter(|row| is_unresolved(row) && row.replay == 0) {
+            if let Some(key) = dead.envelope.ordering_key.as_ref().filter(|key| keys.contains(key))
+                && first.get(key).is_none_or(|ids| ids.len() < each)
+                && let Some(row) =
+                    self.of_message(&dead.envelope).find(|row| row.finished_at.is_none() && matches(row))
+            {
+                first.entry(key.clone()).or_default().push(row.id);
+            }
+        }
+        first
     }
 
     /// Returns the unfinished rows of an ordering key in id order, without replays.

@@ -7,8 +7,8 @@
 
 use super::{Claim, after_reset};
 use crate::{
-    db::{Name, Result},
-    rows::{Fields, Stored, date, first_of_keys, first_rows, read},
+    db::{Db, Name, Result},
+    rows::{Fields, Stored, date, first_of_keys, first_replays, first_rows, read},
     setup::index,
     store::{
         holds::held_keys,
@@ -144,6 +144,17 @@ async fn read_firsts(claim: &Claim<'_>, keys: Vec<String>, depth: usize) -> Resu
     .await
 }
 
+/// Reads the first `depth` unfinished replays of each key from one snapshot.
+async fn read_replays(claim: &Claim<'_>, keys: &[&String], depth: usize) -> Result<Vec<Stored>> {
+    if keys.is_empty() {
+        return Ok(Vec::new());
+    }
+    let read = |tx: Db| async move { first_replays(&tx, claim.table, keys, doc! {}, depth).await };
+    let mut rows = claim.db.try_transaction(read).await?;
+    add_renewals(claim.db, claim.table, &mut rows, Some(claim.now)).await?;
+    Ok(rows)
+}
+
 async fn by_key(claim: &Claim<'_>, mut rows: Vec<Stored>) -> Result<ByKey> {
     add_renewals(claim.db, claim.table, &mut rows, Some(claim.now)).await?;
     let mut by_key: BTreeMap<_, Vec<_>> = BTreeMap::new();
@@ -184,7 +195,9 @@ async fn claim_keys(
     result: &mut Claimed,
 ) -> Result<(Vec<Stored>, usize)> {
     let keys: Vec<String> = scan.queue.keys.iter().take(claim.request.limit as usize).cloned().collect();
-    let run_length = rows_per_key(claim.request.limit, keys.len()).min(MAX_RUN);
+    let replayed: Vec<&String> = scan.queue.replays.keys().collect();
+    let run_length = rows_per_key(claim.request.limit, keys.len() + replayed.len()).min(MAX_RUN);
+    let first_replays = read_replays(claim, &replayed, run_length + 1).await?;
     let known: usize =
         keys.iter().filter_map(|key| scan.firsts.get(key)).map(|rows| rows.len().min(run_length)).sum();
     if !scan.has_all && known * 2 <= (keys.len() * run_length).min(claim.request.limit as usize) {
@@ -192,7 +205,7 @@ async fn claim_keys(
     }
     let blocked = turns::blocked(claim.db, claim.table, keys.clone(), claim.request.proceed).await?;
     let open = keys.iter().filter(|key| !blocked.contains(*key)).filter_map(|key| scan.firsts.get(key));
-    let replays = scan.rows.iter().filter(|stored| stored.row.replay > 0);
+    let replays = scan.rows.iter().filter(|stored| stored.row.replay > 0).chain(&first_replays);
     let candidates: BTreeMap<_, _> = open
         .flat_map(|rows| rows.iter().take(run_length + 1))
         .chain(replays)
@@ -203,7 +216,8 @@ async fn claim_keys(
         .map(|stored| LockedRow { bytes: stored.bytes, ..locked(&stored.row, claim.now) })
         .collect();
     let mut selection = Selection::new(claim.request, recovery);
-    selection.choose(&keys.iter().collect::<Vec<_>>(), states, run_length);
+    let replay_runs = scan.queue.replay_runs(&replayed, &turns::replay_ids(&first_replays));
+    selection.choose(&keys.iter().collect::<Vec<_>>(), &replay_runs, states, run_length);
     result.needs_idle_relay |= selection.needs_idle_relay;
 
     let waiting: Vec<&String> = keys.iter().chain(&scan.queue.behind).collect();
@@ -227,22 +241,18 @@ async fn claim_keys(
     turns::restore(claim.db, claim.table, moving, claim.now).await?;
     let keys = stuck.iter().copied().cloned().collect();
     let rows = scan.queue.rows_of(&stuck).collect();
-    turns::postpone(
-        claim.db,
-        claim.table,
-        Stuck { keys, rows, blocked: &blocked, proceed: claim.request.proceed },
-        claim.now,
-    )
-    .await?;
+    let stuck = Stuck { keys, rows, blocked: &blocked, proceed: claim.request.proceed };
+    turns::postpone(claim.db, claim.table, stuck, claim.now).await?;
+    turns::pass_on_replays(claim.db, claim.table, &replayed, &scan.queue, claim.now).await?;
     Ok((won, chosen.len()))
 }
 
-/// Groups rows by ordering key, keeping their order. The replay of a dead letter forms its own group, because it
-/// doesn't wait for other rows of its key.
+/// Groups rows by ordering key, keeping their order. The replays of a key form their own group, because they
+/// don't wait for its other rows.
 fn runs<'a>(rows: impl IntoIterator<Item = &'a Stored>) -> Vec<Vec<&'a Stored>> {
     let mut runs: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for stored in rows {
-        runs.entry((stored.key(), (stored.row.replay > 0).then_some(stored.id()))).or_default().push(stored);
+        runs.entry((stored.key(), stored.row.replay > 0)).or_default().push(stored);
     }
     runs.into_values().collect()
 }

@@ -4,20 +4,20 @@ use super::Operated;
 use crate::{
     db::{Db, MAX_TRANSACTION_BYTES, Name, Result, Time, is_retryable},
     rows::{Fields, Stored, by_ids, insert, of_messages, touched},
-    store::{effects, history, leases::lock_expired, mark::resolve_earlier},
+    store::{effects, history, leases::lock_expired, mark::resolve_earlier, turns},
 };
 use mongodb::bson::doc;
 use outbox_core::{
     OutboxRow, RowId, StoreErrorKind,
     operate::{OperateError, Repair, Repeat},
     spi::{
-        RowState,
+        Queue, RowState,
         delivery::Table,
         only_for_events,
         store_rules::{self, Rule, is_replayed, is_unresolved, operated, permit, uncertain_handlers},
     },
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The rows whose state permits an operator's action, with the transaction that has locked them.
 struct Locked {
@@ -99,6 +99,10 @@ impl Locked {
             );
         }
         effects::forbid_calls(&self.tx, calls, self.now).await?;
+        let replays = rows.iter().filter(|row| row.replay > 0);
+        let keys: BTreeSet<_> = replays.filter_map(|row| row.envelope.ordering_key.as_ref()).collect();
+        turns::pass_on_replays(&self.tx, self.table, &Vec::from_iter(keys), &Queue::default(), self.now)
+            .await?;
         resolve_earlier(&self.tx, self.table, &rows, self.now).await
     }
 }

@@ -14,6 +14,8 @@
 //! 6. In new statements again, pass the turn of each key to its first waiting row, and take it from those behind. Usually
 //!    step 4 has shown that the row after the run has its turn already.
 //!
+//! The replays of a key take the same steps as a sequence of their own, which a separate statement reads in steps 3 and 6.
+//!
 //! On PostgreSQL, step 1 is one statement, and so are steps 3 and 4. Usually, a function does all steps: `claim_function`.
 //!
 //! No step waits for a row, and step 2 waits at most a second for the function of another relay. Skipping only the locked row in
@@ -26,7 +28,7 @@ use super::{
     claim_unordered::{claim_locked, due_events, event_params},
     first_rows::{FirstRows, first_rows},
     recover::record_crashes,
-    turns::{first_rows_of, ids_by_key_index, keys_params, pass_turns},
+    turns::{first_replays, first_rows_of, ids_by_key_index, keys_params, pass_replay_turns, pass_turns},
 };
 use crate::{
     connection::{GuardedTransaction, TransactionTimeouts},
@@ -302,15 +304,19 @@ async fn claim_keys(
     // Steps 3 and 4: read and lock the first rows of each key.
     let is_locked = |key: &&String| lanes.contains(&i64::from(lane(key)));
     let mut keys: Vec<&String> = queue.keys.iter().filter(is_locked).take(request.limit as usize).collect();
-    let each = rows_per_key(request.limit, keys.len()).min(MAX_RUN);
+    let replayed: Vec<&String> = queue.replays.keys().filter(is_locked).collect();
+    let each = rows_per_key(request.limit, keys.len() + replayed.len()).min(MAX_RUN);
+    let replays =
+        first_replays(&tx, store, &replayed, "'pending', 'claimed'", each + 1).await.map_err(failed)?;
+    let replays = queue.replay_runs(&replayed, &replays);
     let FirstRows { rows, held, mut with_turn } =
-        first_rows(&tx, store, request, &keys, &queue.replays, each).await.map_err(failed)?;
+        first_rows(&tx, store, request, &keys, &replays.concat(), each).await.map_err(failed)?;
     keys.retain(|key| !held.contains(*key));
     let locked = rows.iter().map(|row| row.id.0).collect();
 
     // Step 5: choose the runs, and claim them.
     let mut selection = Selection::new(request, recovery);
-    selection.choose(&keys, rows, each);
+    selection.choose(&keys, &replays, rows, each);
     if !selection.blocked.is_empty() {
         // Rows of these keys can also have been deleted since they were found.
         let params = keys_params(store, selection.blocked.iter(), request.proceed);
@@ -334,6 +340,7 @@ async fn claim_keys(
     let waiting = keys.into_iter().chain(queue.behind.iter().filter(is_locked));
     let waiting: Vec<&String> = waiting.filter(|key| !is_settled(key)).collect();
     let has_moved = pass_turns(&tx, store, &waiting, &selection, queue, locked).await.map_err(failed)?;
+    let has_moved = pass_replay_turns(&tx, store, &replayed, queue).await.map_err(failed)? || has_moved;
     tx.commit().await.map_err(failed)?;
     Ok((claimed, has_moved))
 }
@@ -345,7 +352,8 @@ async fn lock_lanes(
     store: &SeaOrmStore,
     queue: &Queue,
 ) -> Result<BTreeSet<i64>, DbErr> {
-    let mut lanes: BTreeSet<_> = queue.keys.iter().chain(&queue.behind).map(|key| lane(key)).collect();
+    let keys = queue.keys.iter().chain(&queue.behind).chain(queue.replays.keys());
+    let mut lanes: BTreeSet<_> = keys.map(|key| lane(key)).collect();
     let shared = store.claims().shared_claims.load(Ordering::Relaxed);
     if shared > 0 && lanes.len() >= MIN_LANES_TO_SHARE {
         let start = fastrand::u8(..);

@@ -1,6 +1,9 @@
 //! Claims rows whose relay stopped without reporting, and writes their lost attempts into the history.
 
-use super::claim_unordered::{claim_locked, event_params, routes_by_head, sort_by_turn};
+use super::{
+    claim_unordered::{claim_locked, event_params, routes_by_head, sort_by_turn},
+    turns::{RESET, write},
+};
 use crate::{
     connection::GuardedTransaction,
     sql::template::{Param, Params},
@@ -44,12 +47,6 @@ const PICK: &str = "SELECT id, crashes, lease_token IS NOT NULL AS expired FROM 
      WHERE finished_at IS NULL AND event_type = :event_type AND event_version = :event_version
        AND turn_at >= :since AND turn_at <= :until AND :state{and_lock_row outbox}
      ORDER BY turn_at, id LIMIT :limit{lock_scanned}";
-
-/// Resets rows that a crashed relay had claimed and not started.
-pub(super) const RESET: &str = "UPDATE {outbox}{by_id}
-       SET status = 'pending', attempts = CASE WHEN attempts > 0 THEN attempts - 1 ELSE 0 END, claimed_by = NULL,
-           lease_token = NULL, lease_expires_at = NULL
-     WHERE id {ids}";
 
 const COUNT_CRASH: &str = "UPDATE {outbox}{by_id} SET crashes = crashes + 1 WHERE id {ids}";
 
@@ -114,17 +111,12 @@ pub(super) async fn record_crashes(
 ) -> Result<(), StoreError> {
     claimed.needs_idle_relay |= selection.needs_idle_relay;
     let lost = FailedAttempt::lost();
-    let write = async |sql: &str, rows: &[RowId]| {
-        if rows.is_empty() {
-            return Ok(());
-        }
-        let params = Params::default().with("ids", store.dialect.ids(rows.iter().map(|id| id.0)));
-        store.execute(tx, sql, &params).await.map(drop).map_err(failed)
-    };
     let suspects: Vec<_> = selection.crashed.iter().map(|id| (*id, &lost)).collect();
     record(store, tx, &suspects).await.map_err(failed)?;
-    write(RESET, &selection.reset).await?;
-    write(COUNT_CRASH, &selection.crashed).await
+    for (sql, rows) in [(RESET, &selection.reset), (COUNT_CRASH, &selection.crashed)] {
+        write(tx, store, sql, &rows.iter().map(|id| id.0).collect()).await.map_err(failed)?;
+    }
+    Ok(())
 }
 
 fn failed(error: DbErr) -> StoreError {

@@ -24,17 +24,18 @@ use outbox_core::{
 };
 use sea_orm::{ConnectionTrait, DbErr};
 use serde_json::json;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use uuid::Uuid;
 
 /// Copies outbox rows into the deliveries table, once for each handler. It inserts in id order, which
 /// preserves the order of each key. The counter `claims` is copied, because it is the fencing token.
+/// A catch-up can raise it.
 const COPY: &str = "INSERT INTO {deliveries} (message_id, event_type, event_version, aggregate_type, aggregate_id,
         aggregate_version, ordering_key, ordered, correlation_id, causation_id, occurred_at, created_at, payload_bytes, claims,
         headers, payload, available_at, turn_at, give_up_at, operated_by, operator_reason)
     SELECT o.message_id, {queue_name o.event_type}, o.event_version, o.aggregate_type, o.aggregate_id,
            o.aggregate_version, {queue_key o.ordering_key}, o.ordered, o.correlation_id, o.causation_id, o.occurred_at, o.created_at,
-           o.payload_bytes, o.claims, :headers, o.payload, :now, :now, :rest
+           o.payload_bytes, CASE :raised WHEN 1 = 1 THEN o.claims END, :headers, o.payload, :now, :now, :rest
       FROM {outbox} AS o{by_id} CROSS JOIN (:queues) AS q WHERE o.id {ids} ORDER BY o.id
     {unless_stored}";
 
@@ -76,11 +77,12 @@ const COPY_EFFECTS: &str = "INSERT INTO {effects} (message_id, handler_id, state
 const QUEUES: &str = "SELECT name FROM {control} WHERE kind = {kind queue} AND name IN (:handlers){share}";
 
 /// Selects an unfinished row or a dead letter that was neither skipped nor successfully replayed, of each listed
-/// ordering key.
-const OPEN: &str = "SELECT {bigint r.n} AS n, COALESCE(
+/// ordering key. It omits the rows for which `:is_selected` holds.
+pub(in crate::store) const OPEN: &str = "SELECT {bigint r.n} AS n, COALESCE(
         (SELECT id FROM {outbox} {live_key_index}
-          WHERE finished_at IS NULL AND {same_key r.k} ORDER BY ordering_key, id LIMIT 1),
-        (SELECT d.id FROM {outbox} AS d WHERE {unresolved d} AND {same_key r.k} ORDER BY d.ordering_key, d.id LIMIT 1)) AS id
+          WHERE finished_at IS NULL AND {same_key r.k} AND NOT (:is_selected) ORDER BY ordering_key, id LIMIT 1),
+        (SELECT d.id FROM {outbox} AS d
+          WHERE {unresolved d} AND {same_key r.k} AND NOT (:is_selected) ORDER BY d.ordering_key, d.id LIMIT 1)) AS id
       FROM {key_list}";
 
 /// Returns the handlers whose queue accepts deliveries, and locks those queues against closing until the transaction
@@ -163,13 +165,15 @@ pub(super) async fn delete_delivered(
 }
 
 /// Copies outbox rows into the deliveries table, once for each handler. Skips rows that were already copied.
-/// `operator` holds the name and reason of an operator's request; such deliveries ignore `give_up_after`.
+/// `operator` holds the name and reason of an operator's request; such deliveries ignore `give_up_after`. `raised` lists the
+/// rows whose deliveries continue from another fencing token than their own, by that token.
 pub(in crate::store) async fn hand_over(
     store: &SeaOrmStore,
     tx: &GuardedTransaction,
     handlers: &[&str],
     rows: &[RowId],
     operator: Option<(&str, Option<&str>)>,
+    raised: BTreeMap<i64, Vec<i64>>,
 ) -> Result<(), DbErr> {
     if rows.is_empty() {
         return Ok(());
@@ -180,8 +184,12 @@ pub(in crate::store) async fn hand_over(
     let queue = |handler: &&str| {
         Params::default().with("name", queue_name(handler, "")).with("key", queue_key(handler, ""))
     };
+    let case = |(claims, ids): (i64, Vec<i64>)| {
+        Params::default().with("claims", claims).with("ids", store.dialect.ids(ids.into_iter()))
+    };
     let params = store
         .now()
+        .with("raised", Param::Cases("WHEN o.id {ids} THEN :claims", raised.into_iter().map(case).collect()))
         .with("headers", Param::Sql(operator.map_or("{headers_with_due o.}", |_| "{catch_up_headers o.}")))
         .with("ids", store.dialect.ids(rows.iter().map(|id| id.0)))
         .with("queues", Param::Union(QUEUE, handlers.iter().map(queue).collect()))
@@ -214,7 +222,7 @@ pub(in crate::store) async fn open_keys(
     store: &SeaOrmStore,
     keys: &BTreeSet<String>,
 ) -> Result<BTreeSet<String>, DbErr> {
-    let params = keys_params(store, keys.iter(), &[]);
+    let params = keys_params(store, keys.iter(), &[]).with("is_selected", Param::Sql("1 = 0"));
     let keys = Vec::from_iter(keys);
     let open = ids_by_key_index(&store.search(OPEN, &params).await?)?;
     Ok(open.into_iter().map(|(index, _)| keys[index].clone()).collect())

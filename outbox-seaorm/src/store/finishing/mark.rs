@@ -168,6 +168,10 @@ fn statement_of(transition: &Transition) -> Option<&'static str> {
     }
 }
 
+fn is_finished(mark: &Mark) -> bool {
+    matches!(mark.transition.of_row(), Transition::Dispatched | Transition::Deleted)
+}
+
 fn with_statement<'a>(marks: impl IntoIterator<Item = &'a Mark>, sql: &str) -> Vec<&'a Mark> {
     marks.into_iter().filter(|mark| statement_of(&mark.transition) == Some(sql)).collect()
 }
@@ -187,32 +191,26 @@ async fn mark_all(store: &SeaOrmStore, marks: &[Mark], remaining: &mut Remaining
     }
 
     for marks in claims.into_values() {
-        let is_finished =
-            |mark: &Mark| matches!(mark.transition.of_row(), Transition::Dispatched | Transition::Deleted);
-        let (replays, marks): (Vec<_>, Vec<_>) =
-            marks.into_iter().partition(|mark| mark.is_replay && is_finished(mark));
         let is_uncalled = |mark: &&Mark| matches!(mark.transition, Transition::Release | Transition::TooLate);
         let (uncalled, mut results): (Vec<_>, Vec<_>) = marks.into_iter().partition(is_uncalled);
 
         // The usual case: all successes are alike, and one statement writes them.
         let plain = results.iter().all(|mark| mark.transition.handed_over().is_empty());
-        let finished: Vec<_> = results.iter().copied().filter(|mark| is_finished(mark)).collect();
+        let finished: Vec<_> = results.extract_if(.., |mark| is_finished(mark) && !mark.is_replay).collect();
         if let Some(first) = finished.first()
             && plain
             && finished.iter().all(|mark| mark.transition == first.transition)
             && retried(|| finish_all(store, &finished)).await? > 0
         {
             remaining.remove(&finished, 0);
-            results.retain(|mark| !is_finished(mark));
+        } else {
+            results.extend(finished);
+            results.sort_by_key(|mark| mark.id);
         }
 
-        // Failures, hand-overs, and successes that this statement has left, share a transaction. Each replay has its
-        // own.
+        // Failures, hand-overs, replays, and successes that this statement has left, share a transaction.
         if !results.is_empty() {
             remaining.remove(&results, mark_locked(store, &results).await?);
-        }
-        for replay in replays {
-            remaining.remove(&[replay], 1 - retried(|| mark_replay(store, replay)).await?);
         }
 
         // Rows that weren't called are written last, after the results of the rows before them.
@@ -251,30 +249,6 @@ async fn finish_all(store: &SeaOrmStore, marks: &[&Mark]) -> Result<u64, DbErr> 
         return tx.rollback().await.map(|()| 0);
     }
     tx.commit().await.map(|()| marked)
-}
-
-/// Marks a replay as dispatched. The same transaction records that the message's earlier dead letters need no more
-/// attention. Returns 1, or 0 if the result was discarded, as after a lost lease.
-async fn mark_replay(store: &SeaOrmStore, mark: &Mark) -> Result<u64, DbErr> {
-    let tx = store.begin_with_lock_timeout().await?;
-    let mut is_marked = false;
-    if let Some(message) = store.message_of(&tx, mark.id).await? {
-        store.lock_key(&tx, message.key.as_deref()).await?;
-        let (writable, lost) = lock_and_hand_over(store, &tx, &[mark]).await?;
-        if let Some((mark, sql)) =
-            writable.first().and_then(|mark| Some((mark, statement_of(&mark.transition)?)))
-        {
-            let sql = if sql == DELETED && store.names.table == Table::Deliveries { KEPT } else { sql };
-            let params = params_of(store, &[mark]);
-            if lost == 0 {
-                is_marked = store.resolve(&tx, sql, &params, &message).await?;
-            } else {
-                store.execute(&tx, sql, &params).await?;
-            }
-        }
-    }
-    tx.commit().await?;
-    Ok(u64::from(is_marked))
 }
 
 /// Writes `marks` in one transaction, and returns how many were discarded, as after a lost lease. If the database's
@@ -316,6 +290,9 @@ fn fit(error: &mut String, rejected: RejectedText) {
 
 async fn write_locked(store: &SeaOrmStore, marks: &[&Mark]) -> Result<u64, DbErr> {
     let tx = store.begin_with_lock_timeout().await?;
+    // A replay that succeeds resolves its dead letters, which can unblock their key.
+    let replays = marks.iter().filter(|mark| mark.is_replay && is_finished(mark));
+    let replays = store.lock_messages(&tx, replays.map(|mark| mark.id.0).collect()).await?;
     let (writable, lost) = lock_and_hand_over(store, &tx, marks).await?;
 
     for sql in [DISPATCHED, DELETED, RELEASED] {
@@ -329,6 +306,9 @@ async fn write_locked(store: &SeaOrmStore, marks: &[&Mark]) -> Result<u64, DbErr
             store.execute(&tx, &with_own_plan(KEPT), &params).await?;
         }
     }
+
+    let ended = writable.iter().filter(|mark| is_finished(mark)).filter_map(|mark| replays.get(&mark.id));
+    store.resolve_earlier(&tx, ended.collect()).await?;
 
     let failed: Vec<_> = writable.iter().filter(|mark| statement_of(&mark.transition).is_none()).collect();
     // Each handler can add two texts of 2,000 characters, and MySQL's packets can be limited to 4 MiB.
@@ -402,7 +382,7 @@ async fn lock_and_hand_over(
 
     // Insert the deliveries, and flag those whose first try may have had its effect.
     for (rows, handlers) in handlers_of {
-        hand_over(store, tx, &handlers, &rows, None).await?;
+        hand_over(store, tx, &handlers, &rows, None, BTreeMap::new()).await?;
     }
     for (handler, row, error) in uncertain {
         set_uncertain(store, tx, handler, row, error).await?;

@@ -11,7 +11,7 @@ use crate::{
         conflict::retried,
         control::{deletions, jobs},
         convert::{event_name, progress, receivers, store_error},
-        finishing::deliveries::{hand_over, open_queues, reassign_reused_ids},
+        finishing::deliveries::{OPEN, hand_over, open_queues, reassign_reused_ids},
         unhandled,
     },
 };
@@ -45,7 +45,7 @@ const FIRST: &str = "SELECT MIN(id) AS id FROM (
 /// Selects the next page of outbox rows that aren't replays, each with the state of its latest replay, if any.
 const ROWS: &str = "SELECT o.id, o.event_type, o.event_version, o.ordering_key, o.status = 'dead' AS is_dead, o.finished_at,
         o.resolved_at, n.lease_token IS NOT NULL AS leased, n.status = 'dispatched' OR n.resolved_at IS NOT NULL AS ended,
-        n.status = 'dead' AND n.resolved_at IS NULL AS is_dead_letter, n.error_class, n.operated_by,
+        n.status = 'dead' AND n.resolved_at IS NULL AS is_dead_letter, n.error_class, n.operated_by, n.available_at, n.claims,
         {text n.handler_progress} AS handler_progress, o.has_header,
         CASE WHEN {text n.headers} LIKE :receivers THEN {text n.headers} END AS headers
       FROM (SELECT id, message_id, event_type, event_version, ordering_key, status, resolved_at, finished_at,
@@ -74,16 +74,8 @@ const LEASED: &str = "SELECT {bigint r.n} AS n, (
          WHERE finished_at IS NULL AND {same_key r.k} AND lease_token IS NOT NULL ORDER BY ordering_key, id LIMIT 1) AS id
       FROM {key_list}";
 
-/// Selects, for each listed ordering key, an unfinished delivery or a dead letter that a catch-up doesn't select.
-const MIXED: &str = "SELECT {bigint r.n} AS n, COALESCE(
-        (SELECT id FROM {outbox} {live_key_index}
-          WHERE finished_at IS NULL AND {same_key r.k} AND NOT (:is_selected) ORDER BY ordering_key, id LIMIT 1),
-        (SELECT d.id FROM {outbox} AS d
-          WHERE {unresolved d} AND {same_key r.k} AND NOT (:is_selected) ORDER BY d.ordering_key, d.id LIMIT 1)) AS id
-      FROM {key_list}";
-
 /// Selects a handler's existing deliveries of the listed outbox rows.
-const DELIVERIES: &str = "SELECT{deliveries_by_message d} o.id, d.id AS delivery, d.lease_token IS NOT NULL AS leased, d.error_class,
+const DELIVERIES: &str = "SELECT{deliveries_by_message d} o.id, d.id AS delivery, d.lease_token IS NOT NULL AS leased, d.error_class, d.claims,
         d.resolved_at IS NOT NULL AS ended, d.operated_by, {text d.handler_progress} AS handler_progress
       FROM {outbox} AS o{by_id}
       {join_deliveries_of o} AS d ON d.message_id = o.message_id AND d.event_type = {queue_name o.event_type}
@@ -93,8 +85,9 @@ const DELETE: &str = "{delete outbox} FROM {with_ids outbox} AND lease_token IS 
 
 const KEPT: &str = "SELECT id FROM {outbox} WHERE id {ids}";
 
-/// A handler's deliveries by outbox row: the state of the latest delivery, and the ids of the delivery and its replays.
-type Deliveries = BTreeMap<RowId, (Past, Vec<i64>)>;
+/// A handler's deliveries by outbox row: the state and the fencing token of the latest delivery, and the ids of the delivery and
+/// its replays.
+type Deliveries = BTreeMap<RowId, (Past, i64, Vec<i64>)>;
 
 pub(in crate::store) async fn step(store: &SeaOrmStore, step: &mut Step) -> Result<(), StoreError> {
     if step.only_stores {
@@ -188,7 +181,7 @@ async fn run_step(
         let deleted_until = deletions::dispatched_until(store, &tx).await.map_err(failed)?;
         let mixed = mixed_keys(store, &tx, &step, &rows, &known).await.map_err(failed)?;
         let chosen =
-            step.choose(&rows, &busy, &mixed, deleted_until, |id| known.get(&id).map(|(state, _)| *state));
+            step.choose(&rows, &busy, &mixed, deleted_until, |id| known.get(&id).map(|(state, ..)| *state));
         if !step.dry_run && !replace(store, &tx, &step, &rows, &chosen, &known).await.map_err(failed)? {
             tx.rollback().await.map_err(failed)?;
             let text = "cannot catch up, because a purge keeps deleting the events; choose a later start";
@@ -236,7 +229,7 @@ async fn lock_and_reload(
         let wanted: Vec<_> = rows.iter().filter(|row| step.wants(row)).collect();
         let known = deliveries_of(store, tx, handler, &wanted).await?;
         let busy = leased_keys(store, tx, &wanted).await?;
-        let is_idle = busy.is_empty() && known.values().all(|(state, _)| *state != Past::Leased);
+        let is_idle = busy.is_empty() && known.values().all(|(state, ..)| *state != Past::Leased);
         // On SQLite, this transaction would keep the relays from marking their rows.
         let may_wait = step.is_repeated()
             && store.dialect.backend != DbBackend::Sqlite
@@ -259,19 +252,24 @@ async fn replace(
     chosen: &[RowId],
     known: &Deliveries,
 ) -> Result<bool, DbErr> {
-    let rows = rows.iter().filter(|row| chosen.binary_search(&row.id).is_ok()).collect();
+    let rows: Vec<_> = rows.iter().filter(|row| chosen.binary_search(&row.id).is_ok()).collect();
+    let mut raised = BTreeMap::<_, Vec<_>>::new();
+    for row in rows.iter().filter(|row| row.died_at.is_some() || known.contains_key(&row.id)) {
+        let replaced = known.get(&row.id).map_or(0, |(_, claims, _)| *claims);
+        raised.entry(replaced.max(row.claims)).or_default().push(row.id.0);
+    }
     if !unhandled::record_delivery(store, tx, &step.job.handler, rows).await? {
         return Ok(false);
     }
     let events: Vec<_> = chosen.iter().filter(|id| known.contains_key(id)).collect();
     if !events.is_empty() {
-        let rows = events.iter().flat_map(|id| &known[id].1).copied();
+        let rows = events.iter().flat_map(|id| &known[id].2).copied();
         let params = Params::default().with("ids", store.dialect.ids(rows));
         store.of(Table::Deliveries).execute(tx, DELETE, &params).await?;
     }
     reassign_reused_ids(store, tx, chosen).await?;
-    hand_over(store, tx, &[&step.job.handler], chosen, Some((&step.job.by, step.job.reason.as_deref())))
-        .await?;
+    let operator = Some((&*step.job.by, step.job.reason.as_deref()));
+    hand_over(store, tx, &[&step.job.handler], chosen, operator, raised).await?;
     if events.is_empty() {
         return Ok(true);
     }
@@ -308,7 +306,7 @@ async fn mixed_keys(
     let stored = keys.iter().map(|key| queue_key(&step.job.handler, key));
     let params = keys_params(&store, stored.collect::<Vec<_>>().iter(), &[])
         .with("is_selected", selection_condition(step));
-    let mixed = ids_by_key_index(&tx.query_all_raw(store.statement(MIXED, &params)).await?)?;
+    let mixed = ids_by_key_index(&tx.query_all_raw(store.statement(OPEN, &params)).await?)?;
     Ok(mixed.into_iter().map(|(index, _)| keys[index].clone()).collect())
 }
 
@@ -327,8 +325,8 @@ async fn deliveries_of(
     for row in tx.query_all_raw(store.statement(DELIVERIES, &params)).await? {
         let id = RowId(row.try_get("", "id")?);
         let newest = state(&row)?.of_delivery(&progress(&row, id).unwrap_or_default());
-        let (state, rows) = known.entry(id).or_insert((newest, Vec::new()));
-        *state = newest;
+        let (state, claims, rows) = known.entry(id).or_insert((newest, 0, Vec::new()));
+        (*state, *claims) = (newest, row.try_get("", "claims")?);
         rows.push(row.try_get("", "delivery")?);
     }
     Ok(known)
@@ -358,6 +356,8 @@ fn past_rows(rows: &[QueryResult]) -> Result<Vec<PastRow>, DbErr> {
             key: row.try_get("", "ordering_key")?,
             ended_at: if is_dead { resolved_at } else { finished_at },
             died_at: if is_dead { finished_at } else { None },
+            due_at: row.try_get("", "available_at")?,
+            claims: row.try_get("", "claims")?,
             state: state(row)?,
             is_dead_letter: row.try_get("", "is_dead_letter")?,
             is_unhandled: !is_dead && resolved_at.is_some(),

@@ -19,6 +19,8 @@ use uuid::Uuid;
 
 const TARGETS: &str = "SELECT id, ordering_key, {bigint payload_bytes} AS bytes FROM {with_ids outbox}";
 
+const MESSAGES: &str = "SELECT id, message_id, event_type, replay, ordering_key FROM {with_ids outbox}";
+
 const LOCK: &str = "SELECT id FROM {with_ids outbox} ORDER BY id{lock}";
 
 const STATES: &str = "SELECT o.id, o.message_id, o.event_type, o.replay, o.ordering_key, o.status,
@@ -34,7 +36,7 @@ pub(in crate::store) struct RowMessage {
     /// The event name as stored. For a delivery, the name includes the handler's id.
     pub(super) event_type: String,
     pub(super) replay: i16,
-    pub(in crate::store) key: Option<String>,
+    pub(super) key: Option<String>,
 }
 
 impl RowMessage {
@@ -92,6 +94,24 @@ impl SeaOrmStore {
             ))
         };
         tx.query_all_raw(self.statement(TARGETS, &params)).await?.iter().map(target).collect()
+    }
+
+    /// Reads the messages of rows, and locks the lanes of their ordering keys. Call it before locking the rows.
+    pub(in crate::store) async fn lock_messages(
+        &self,
+        tx: &GuardedTransaction,
+        ids: Vec<i64>,
+    ) -> Result<BTreeMap<RowId, RowMessage>, DbErr> {
+        let mut messages = BTreeMap::new();
+        if !ids.is_empty() {
+            let params = Params::default().with("ids", self.dialect.ids(ids.into_iter()));
+            for row in tx.query_all_raw(self.statement(MESSAGES, &params)).await? {
+                messages.insert(RowId(row.try_get("", "id")?), RowMessage::read(&row)?);
+            }
+        }
+        self.lock_lanes(tx, messages.values().filter_map(|own| own.key.as_deref()).map(lane).collect())
+            .await?;
+        Ok(messages)
     }
 
     /// Locks the rows `ids`, which must be distinct. Returns each in that order, or the reason why `rule` refuses it.

@@ -1,7 +1,7 @@
 //! The actions of operators. Each locks its row and checks that the row's state allows it, before it writes.
 
 use super::{
-    locked::{ActionRow, RowMessage, failed},
+    locked::{ActionRow, failed},
     matches,
     repair::{RESOLVE_DEAD, repair_batch},
 };
@@ -36,11 +36,6 @@ use sea_orm::{ConnectionTrait, DbErr};
 /// The first columns of a copy that is a new message.
 const NEW_MESSAGE: &str = ":message_id, 0, COALESCE(o.correlation_id, :conversation), o.message_id, 0, NULL";
 
-/// Marks a message's dead letters from before a given redelivery as resolved, meaning that they need no more attention.
-/// It clears `operated_by`, which on a resolved row means that an operator has skipped it.
-const RESOLVE: &str = "UPDATE {outbox} SET resolved_at = :now, operated_by = NULL, operator_reason = NULL
-     WHERE message_id = :message_id AND event_type = :event_type AND replay < :replay AND status = 'dead' AND resolved_at IS NULL";
-
 const RELEASE: &str = "UPDATE {outbox}
        SET status = 'pending', claimed_by = NULL, lease_token = NULL, lease_expires_at = NULL
      WHERE id = :id AND lease_expires_at <= :now";
@@ -68,7 +63,9 @@ impl OutboxOperator for SeaOrmStore {
             let new = self.copy_as_new(&tx, id, message.id, by, reason).await.map_err(failed)?;
             let ids = self.dialect.ids([id.0].into_iter());
             let params = self.now().with("ids", ids).with("by", by).with("reason", reason);
-            self.resolve(&tx, RESOLVE_DEAD, &params, &message).await.map_err(failed)?;
+            if self.execute(&tx, RESOLVE_DEAD, &params).await.map_err(failed)? > 0 {
+                self.resolve_earlier(&tx, vec![&message]).await.map_err(failed)?;
+            }
             tx.commit().await.map_err(commit_failed)?;
             Ok(new)
         })
@@ -210,18 +207,6 @@ impl SeaOrmStore {
         self.lock_rows(tx, &[id], &targets, rule).await.map_err(failed)?.swap_remove(0)
     }
 
-    /// Reads the message id, event name, replay number and ordering key of a row. Returns `None` if the row doesn't
-    /// exist.
-    pub(in crate::store) async fn message_of(
-        &self,
-        tx: &GuardedTransaction,
-        id: RowId,
-    ) -> Result<Option<RowMessage>, DbErr> {
-        let params = Params::default().with("id", id.0);
-        let sql = "SELECT message_id, event_type, replay, ordering_key FROM {outbox} WHERE id = :id";
-        tx.query_one_raw(self.statement(sql, &params)).await?.as_ref().map(RowMessage::read).transpose()
-    }
-
     /// Inserts a copy of a row as a new message that `cause` has caused, and returns the id of the new row.
     async fn copy_as_new(
         &self,
@@ -240,28 +225,5 @@ impl SeaOrmStore {
         let sql = "SELECT id FROM {outbox} WHERE message_id = :message_id";
         let row = tx.query_one_raw(self.statement(sql, &new)).await?;
         row.ok_or(DbErr::RecordNotInserted)?.try_get("", "id").map(RowId)
-    }
-
-    /// Runs `sql` to finish a dispatched replay, or a dead letter that is processed again. Then marks the
-    /// message's earlier dead letters as needing no more attention, and makes the next row of its ordering key
-    /// claimable. Returns whether `sql` matched a row.
-    pub(in crate::store) async fn resolve(
-        &self,
-        tx: &GuardedTransaction,
-        sql: &str,
-        params: &Params,
-        message: &RowMessage,
-    ) -> Result<bool, DbErr> {
-        if self.execute(tx, sql, params).await? == 0 {
-            return Ok(false);
-        }
-        let earlier = self
-            .now()
-            .with("message_id", message.id.as_uuid())
-            .with("replay", message.replay)
-            .with("event_type", &*message.event_type);
-        self.execute(tx, RESOLVE, &earlier).await?;
-        self.give_turns(tx, message.key.as_slice()).await?;
-        Ok(true)
     }
 }

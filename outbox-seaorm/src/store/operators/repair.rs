@@ -9,6 +9,7 @@ use crate::{
     },
     store::{
         SeaOrmStore,
+        claiming::turns::pass_replay_turns,
         conflict::retried,
         convert::{commit_failed, progress},
         finishing::effects,
@@ -16,9 +17,9 @@ use crate::{
 };
 use chrono::{DateTime, Utc};
 use outbox_core::{
-    ErrorClass, RowId, Status, StoreError,
+    ErrorClass, MessageId, RowId, Status, StoreError,
     operate::{HandlerState, OperateError, Repair, Repeat},
-    spi::{Consent, SKIPPED, delivery::Table, shown_as_uncertain},
+    spi::{Consent, Queue, SKIPPED, delivery::Table, shown_as_uncertain},
 };
 use sea_orm::{ConnectionTrait, DbErr, QueryResult};
 use serde_json::json;
@@ -217,27 +218,36 @@ impl SeaOrmStore {
             self.execute(tx, if is_dead { RESOLVE_DEAD } else { SKIP_LIVE }, &params).await?;
         }
 
-        self.end_replays(tx, rows).await?;
-        let keys: BTreeSet<_> = rows.iter().filter_map(|row| row.message.key.clone()).collect();
-        self.give_turns(tx, &Vec::from_iter(keys)).await
+        // An operator's consent covers only one replay. Otherwise a later catch-up could repeat the effect.
+        let calls = self.resolve_earlier(tx, rows.iter().map(|row| &row.message).collect()).await?;
+        effects::forbid_calls(self, tx, calls).await?;
+        let replays = rows.iter().filter(|row| row.message.replay > 0);
+        let keys: BTreeSet<_> = replays.filter_map(|row| row.message.key.as_ref()).collect();
+        pass_replay_turns(tx, self, &Vec::from_iter(keys), &Queue::default()).await.map(drop)
     }
 
-    /// Resolves the dead letters whose replays are among the `skipped` rows, and forbids repeating their uncertain calls. An
-    /// operator's consent covers only one replay; otherwise a later catch-up could repeat the effect.
-    async fn end_replays(&self, tx: &GuardedTransaction, skipped: &[&ActionRow]) -> Result<(), DbErr> {
-        let replays = skipped.iter().map(|row| &row.message).filter(|message| message.replay > 0);
+    /// Resolves the dead letters that precede the `ended` rows of their messages, and makes the next row of each ordering key
+    /// claimable. The caller must have locked the lanes of the keys. Returns the uncertain calls of the messages.
+    pub(in crate::store) async fn resolve_earlier(
+        &self,
+        tx: &GuardedTransaction,
+        ended: Vec<&RowMessage>,
+    ) -> Result<BTreeSet<(MessageId, String)>, DbErr> {
+        let keys: BTreeSet<_> = ended.iter().filter_map(|message| message.key.clone()).collect();
+        self.give_turns(tx, &Vec::from_iter(keys)).await?;
+        let replays = ended.into_iter().filter(|message| message.replay > 0);
         let replays: BTreeMap<_, _> = replays.map(|own| ((own.id, &*own.event_type), own.replay)).collect();
         if replays.is_empty() {
-            return Ok(());
+            return Ok(BTreeSet::new());
         }
         let params = Params::default().with("messages", one_of(replays.keys().map(|(id, _)| id.as_uuid())));
         let mut earlier = Vec::new();
         let mut calls = BTreeSet::new();
         for row in tx.query_all_raw(self.statement(OF_MESSAGES, &params)).await? {
             let message = RowMessage::read(&row)?;
-            let Some(skipped) = replays.get(&(message.id, &*message.event_type)).copied() else { continue };
+            let Some(last) = replays.get(&(message.id, &*message.event_type)).copied() else { continue };
             let id = row.try_get("", "id")?;
-            earlier.extend((message.replay < skipped).then_some(id));
+            earlier.extend((message.replay < last).then_some(id));
             let class =
                 row.try_get::<Option<String>>("", "error_class")?.and_then(|class| class.parse().ok());
             let handlers = shown_as_uncertain(class, &progress(&row, RowId(id)).unwrap_or_default());
@@ -250,6 +260,6 @@ impl SeaOrmStore {
             let params = nobody.clone().with("ids", self.dialect.ids(ids.iter().copied()));
             self.execute(tx, RESOLVE_DEAD, &params).await?;
         }
-        effects::forbid_calls(self, tx, calls).await
+        Ok(calls)
     }
 }

@@ -44,7 +44,7 @@ const CATCH_UP: [&str; 5] = ["catch-up", "--handler", "sales.count", "--since", 
 fn old_build() -> StartOptions {
     let accept = async |_: OrderPlaced| Ok::<_, HandlerError>(());
     let options = StartOptions::new().config(RelayConfig { program: "shop".to_owned(), ..fast() });
-    options.router(move |_| outbox_core::Router::builder().on("mail.send", accept))
+    options.router(move |_| Router::builder().on("mail.send", accept))
 }
 
 fn new_build() -> StartOptions {

@@ -105,7 +105,7 @@ fn first_rows(world: &World, state: &State, queue: &Queue, locked: &[u8]) -> Vec
     let keys = queue.keys.iter().map(|key| number(key)).filter(|key| locked.contains(key));
     let unblocked = keys.filter(|key| !state.is_blocked(world, *key));
     let first = unblocked.flat_map(|key| state.of_key(key).take(each + 1));
-    let mut rows: Vec<_> = queue.replays.iter().map(|id| index(*id)).chain(first).collect();
+    let mut rows: Vec<_> = queue.replays.values().flatten().map(|id| index(*id)).chain(first).collect();
     rows.sort_unstable();
     let is_due = |row: &Row| row.is_ready() || (row.status == Status::Claimed && row.is_expired);
     let was_due = |id: u8| !world.rows_are_read_again && is_due(&state.rows[usize::from(id)]);
@@ -175,7 +175,8 @@ fn take(
     let rows = rows.iter().map(|(id, was_due)| locked_row(world, &state, *id, *was_due)).collect();
     let request = request(world);
     let mut selection = Selection::new(&request, recovery);
-    selection.choose(&keys, rows, each(&queue, locked));
+    let replays = queue.replay_runs(&Vec::from_iter(queue.replays.keys()), &queue.replays);
+    selection.choose(&keys, &replays, rows, each(&queue, locked));
     for id in selection.reset.iter().map(|id| index(*id)) {
         disown(&mut state.relays, id);
     }
