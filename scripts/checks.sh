@@ -13,7 +13,7 @@
 #   scripts/checks.sh debezium                Debezium publishes the outbox with the manual's configuration
 #   scripts/checks.sh mysql [ARGUMENT…]       the tests of the area `databases` on MySQL 8.4; arguments go to nextest
 #   scripts/checks.sh postgres [ARGUMENT…]    those on PostgreSQL 13 and 18, the oldest and the newest supported version
-#   scripts/checks.sh rabbitmq                the conformance suites of `outbox-amqp` on RabbitMQ 4
+#   scripts/checks.sh rabbitmq                the conformance suites of `outbox-amqp`, and the checks of queues, on RabbitMQ 4
 #   scripts/checks.sh manual [ARGUMENT…]      the guides and examples of the last release compile after their upgrade steps
 #   scripts/checks.sh apalis                  the example with the job engine apalis
 #   scripts/checks.sh generated               entities that sea-orm-cli generates again keep their events, or don't compile
@@ -130,7 +130,8 @@ postgres() {
 }
 
 rabbitmq() {
-  OUTBOX_TEST_AMQP=rabbitmq scripts/servers/with.sh rabbitmq 4 scripts/test.sh brokers -E 'test(/^conformance::.*::amqp$/)'
+  OUTBOX_TEST_AMQP=rabbitmq scripts/servers/with.sh rabbitmq 4 scripts/test.sh brokers \
+    -E 'test(/^conformance::.*::amqp$/) | test(/^rabbitmq::a_queue_that_loses_messages/)'
 }
 
 manual() {

@@ -228,6 +228,29 @@ async fn a_bus_gets_events_only_if_a_rule_can_pass_them_on() {
 }
 
 #[tokio::test]
+async fn a_bus_whose_rules_take_only_the_events_of_aws_is_refused() {
+    let (ec2, any) = (json!({ "source": ["aws.ec2"] }), json!({ "detail-type": ["orders.order-placed.v1"] }));
+    let refused = "takes only `aws.` sources";
+    for (patterns, expected) in [
+        (vec![ec2.clone()], refused),
+        (
+            vec![ec2.clone(), json!({ "source": ["aws.s3", { "prefix": "aws." }, { "wildcard": "aws.*" }] })],
+            refused,
+        ),
+        (vec![json!({ "$or": [ec2, { "source": [{ "equals-ignore-case": "aws.S3" }] }] })], refused),
+        (vec![ec2.clone(), any.clone()], "starts"),
+        (vec![json!({ "$or": [ec2, any] })], "starts"),
+        (vec![json!({ "source": ["aws.ec2", "/orders"] })], "starts"),
+        (vec![json!({ "source": [{ "prefix": "" }] })], "starts"),
+        (vec![json!({ "source": [{ "anything-but": { "prefix": "aws." } }] })], "starts"),
+    ] {
+        let rule = |pattern: &Value| json!({ "Name": "own", "State": "ENABLED", "EventPattern": pattern.to_string() });
+        let rules = json!({ "Rules": patterns.iter().map(rule).collect::<Vec<_>>() }).to_string();
+        has_verdict(Account::with(&[("ListRules", &rules)]).await.buses(), "bus", expected).await;
+    }
+}
+
+#[tokio::test]
 async fn one_visible_target_is_enough_and_its_rule_is_checked_first_next_time() {
     let rules = r#"{"Rules": [{"Name": "Other", "State": "ENABLED"}, {"Name": "Own", "State": "ENABLED"}]}"#;
     let account = Account::with(&[("ListRules", rules), ("ListTargetsByRuleOther", DENIED)]).await;

@@ -13,6 +13,7 @@ use outbox_nats::Nats;
 use outbox_tests::{
     events::{NoteTaken, OrderNumbered, placed, placed_many},
     proxy::Proxy,
+    receiving::{numbered, publication, publish_accepting},
     running::Running,
     wait::until,
 };
@@ -98,6 +99,20 @@ async fn a_relay_does_not_start_with_a_stream_that_is_missing_or_can_lose_messag
         assert!(error.contains(problem) && error.contains(remedy), "{error}");
     }
     start(&nats.clone().accept_loss("tests-full"), "tests-full").await.unwrap();
+}
+
+#[tokio::test]
+async fn a_stream_gets_events_only_if_each_of_its_risks_is_accepted() {
+    let name = "tests-risks";
+    stream(name, Config { storage: StorageType::Memory, max_messages: 5, ..Config::default() }).await;
+    let (memory, discards) = ("stream-in-memory:tests-risks", "stream-discards-old:tests-risks");
+    let publication = || publication(Nats::new(&url()).unwrap(), name);
+    for (accepted, missing) in [(memory, discards), (discards, memory)] {
+        let router = Router::builder().accept_risk(accepted).publish(publication()).build().unwrap();
+        let error = Relay::new(MemoryStore::default(), router).run(async {}).await.unwrap_err().to_string();
+        assert!(error.ends_with(&format!("\nOUTBOX_ACCEPT_RISKS={missing}")), "{error}");
+    }
+    publish_accepting(&format!("{memory},{discards}"), publication(), &[numbered(1)]).await;
 }
 
 #[tokio::test]

@@ -7,6 +7,7 @@ use lapin::{
     },
     types::{AMQPValue, FieldTable},
 };
+use outbox_amqp::Amqp;
 use outbox_core::{
     OutboxEvent,
     consume::{Positions, Source, SourceError},
@@ -22,7 +23,7 @@ use outbox_tests::{
     receiving::Service,
     wait::until,
 };
-use serde_json::json;
+use serde_json::{Value, json};
 
 async fn exchange(test: &str, arguments: &[(&str, AMQPValue)]) -> (RabbitMqBroker, String) {
     let (broker, exchange) = (RabbitMqBroker::connect(&RabbitMqBroker::url()).await, unique_name(test));
@@ -207,65 +208,91 @@ async fn a_headers_exchange_confirms_only_events_that_have_a_queue() {
     broker.delete(name).await;
 }
 
-#[tokio::test]
-async fn a_queue_that_loses_messages_is_refused_unless_it_is_accepted() {
-    let (broker, name) = exchange("publish::rabbitmq::settings", &[]).await;
-    // The server cuts off its answers about this one, so its settings can't be read.
-    let long = format!("{name:_<170}");
-    let limited = |limit: i32| json!({ "x-queue-type": "quorum", "x-delivery-limit": limit });
-    // RabbitMQ 4 has a default limit.
-    let default_limit = (!RabbitMqBroker::version().await.starts_with("3.")).then_some("20 redeliveries");
-    let cases = [
-        (&name, limited(20), Some("no policy can raise it. Policies are invisible")),
-        (&name, limited(100), Some("`x-delivery-limit`")),
-        (&name, limited(10_000), None),
-        (
-            &name,
-            json!({ "x-queue-type": "quorum", "x-delivery-limit": 20, "x-dead-letter-exchange": "dead" }),
-            None,
-        ),
-        (&name, json!({ "x-queue-type": "stream", "x-max-age": "7D" }), Some("`stream`")),
-        (&long, json!({ "x-queue-type": "stream" }), default_limit.or(Some("`stream`"))),
-        (&name, json!({ "auto_delete": true }), Some("`auto_delete`")),
-        (&name, json!({ "durable": false }), Some("`durable`")),
-        (&name, json!({ "x-expires": 600_000 }), Some("`x-expires`")),
-        (&name, json!({ "x-message-ttl": 600_000 }), Some("`x-message-ttl`")),
-        (&name, json!({ "x-queue-type": "quorum", "x-max-length": 9 }), Some("`x-overflow`")),
-        (&name, json!({ "x-max-length-bytes": 999, "x-max-priority": 3 }), Some("`x-overflow`")),
-        (&name, json!({ "x-max-length": 9, "x-overflow": "reject-publish" }), None),
-        (&name, json!({ "x-message-ttl": 600_000, "x-dead-letter-exchange": "dead" }), None),
-        (&name, json!({ "x-queue-type": "quorum", "x-single-active-consumer": true }), default_limit),
-        (&long, json!({}), default_limit),
-    ];
-    for (queue, settings, problem) in cases {
-        let mut options = QueueDeclareOptions { durable: true, ..Default::default() };
-        let mut arguments = FieldTable::default();
-        for (name, value) in settings.as_object().unwrap() {
-            options.durable &= name != "durable";
-            options.auto_delete |= name == "auto_delete";
-            let (number, text) = (value.as_i64().map(AMQPValue::LongLongInt), value.as_str());
-            let value = number.or(text.map(|text| AMQPValue::LongString(text.into())));
-            arguments.insert(name.as_str().into(), value.unwrap_or(AMQPValue::Boolean(true)));
-        }
-        broker.delete(queue).await;
-        broker.channel().await.queue_declare(queue.as_str().into(), options, arguments).await.unwrap();
-        let mut source = RabbitMqBroker::source(&RabbitMqBroker::url(), queue);
-        if let Some(problem) = problem {
-            let error = source.connect(&Positions::new()).await.expect_err(problem);
-            assert!(
-                matches!(error, SourceError::Rejected(_)) && error.to_string().contains(problem),
-                "{error}"
-            );
-            source = source.accept_loss();
-        }
-        source.connect(&Positions::new()).await.unwrap();
+/// Creates a queue. `settings` has its arguments, and can have `durable` and `auto_delete`.
+async fn create_queue(broker: &RabbitMqBroker, queue: &str, settings: &Value) {
+    let mut options = QueueDeclareOptions { durable: true, ..Default::default() };
+    let mut arguments = FieldTable::default();
+    for (name, value) in settings.as_object().unwrap() {
+        options.durable &= name != "durable";
+        options.auto_delete |= name == "auto_delete";
+        let (number, text) = (value.as_i64().map(AMQPValue::LongLongInt), value.as_str());
+        let value = number.or(text.map(|text| AMQPValue::LongString(text.into())));
+        arguments.insert(name.as_str().into(), value.unwrap_or(AMQPValue::Boolean(true)));
+    }
+    broker.delete(queue).await;
+    broker.channel().await.queue_declare(queue.into(), options, arguments).await.unwrap();
+}
+
+/// Asserts that a consumer with exactly these risks accepted starts, and that it needs each of them.
+async fn has_risks<C: Source>(codes: &[&str], queue: &str, source: impl Fn() -> C, create: impl AsyncFn()) {
+    let risks: Vec<_> = codes.iter().map(|code| format!("{code}:{queue}")).collect();
+    let start = async |accepted: &[String]| {
+        create().await;
+        let service = Service::default().accepting(&accepted.join(","));
         let rabbitmq = RabbitMq::new(&RabbitMqBroker::url()).unwrap();
-        rabbitmq
-            .publish(Outgoing::new("", outbox_core::EventName::stored(queue.clone(), 1), "1"))
-            .await
-            .unwrap();
-        assert_eq!(source.receive(10).await.unwrap().len(), 1, "{settings}");
-        source.disconnect().await;
+        // A consumer of a stream gets only the messages that arrive after it has connected.
+        let is_receiving = async || {
+            let event = outbox_core::EventName::stored(queue.to_owned(), 1);
+            drop(rabbitmq.publish(Outgoing::new("", event, "1")).await);
+            !service.store.rows().is_empty()
+        };
+        service.consumer(source()).run(until("a message is stored", is_receiving)).await
+    };
+    for missing in &risks {
+        let others: Vec<_> = risks.iter().filter(|risk| *risk != missing).cloned().collect();
+        let error = start(&others).await.expect_err(missing).to_string();
+        assert!(error.ends_with(&format!("\nOUTBOX_ACCEPT_RISKS={missing}")), "{missing}: {error}");
+    }
+    start(&risks).await.unwrap();
+}
+
+/// On RabbitMQ 4, this also covers `outbox-amqp`.
+#[tokio::test]
+async fn a_queue_that_loses_messages_is_refused_unless_each_risk_is_accepted() {
+    let (broker, name) = exchange("publish::rabbitmq::settings", &[]).await;
+    let (url, is_old) = (RabbitMqBroker::url(), RabbitMqBroker::version().await.starts_with("3."));
+    let by_version = |old: &'static [&'static str], new| if is_old { old } else { new };
+    let limited = |limit: i32| json!({ "x-queue-type": "quorum", "x-delivery-limit": limit });
+    let cases = [
+        (limited(-1), by_version(&["queue-delivery-limit"], &[])),
+        (limited(9_999), &["queue-delivery-limit"]),
+        (limited(10_000), &[]),
+        (json!({ "x-queue-type": "quorum", "x-delivery-limit": 20, "x-dead-letter-exchange": "dead" }), &[]),
+        (json!({ "x-queue-type": "stream", "x-max-length-bytes": 9_999_999 }), &["queue-stream"]),
+        (json!({ "auto_delete": true }), &["queue-auto-delete"]),
+        (json!({ "durable": false }), &["queue-transient"]),
+        (json!({ "x-expires": 600_000, "x-message-ttl": 600_000 }), &["queue-expires", "queue-message-ttl"]),
+        (
+            json!({ "x-queue-type": "quorum", "x-delivery-limit": 10_000, "x-max-length": 9 }),
+            &["queue-max-length"],
+        ),
+        (json!({ "x-max-length-bytes": 9_999, "x-max-priority": 3 }), &["queue-max-length"]),
+        (json!({ "x-max-length": 9, "x-overflow": "reject-publish" }), &[]),
+        (json!({ "x-message-ttl": 600_000, "x-dead-letter-exchange": "dead" }), &[]),
+        (
+            json!({ "x-queue-type": "quorum", "x-single-active-consumer": true }),
+            by_version(&[], &["queue-default-limit"]),
+        ),
+    ];
+    for (settings, codes) in cases {
+        println!("{settings}");
+        let create = async || create_queue(&broker, &name, &settings).await;
+        if !is_old {
+            has_risks(codes, &name, || Amqp::rabbitmq(&url).unwrap().subscribe(&name), create).await;
+        }
+        has_risks(codes, &name, || RabbitMqBroker::source(&url, &name), create).await;
+    }
+    // The server cuts off its answers about this queue, so its settings can't be read.
+    let long = format!("{name:_<170}");
+    for (settings, codes) in [
+        (
+            json!({ "x-queue-type": "stream" }),
+            by_version(&["queue-stream"], &["queue-stream", "queue-unchecked"]),
+        ),
+        (json!({}), by_version(&[], &["queue-unchecked"])),
+    ] {
+        let create = async || create_queue(&broker, &long, &settings).await;
+        has_risks(codes, &long, || RabbitMqBroker::source(&url, &long), create).await;
     }
 }
 

@@ -137,9 +137,14 @@ pub fn publication<P: Publisher>(publisher: P, destination: &str) -> Publication
 
 /// Publishes events with a relay.
 pub async fn publish(publication: Publication<impl Publisher>, events: &[Envelope]) {
+    publish_accepting("", publication, events).await;
+}
+
+/// Publishes events with a relay that accepts risks, which are separated by commas.
+pub async fn publish_accepting(risks: &str, publication: Publication<impl Publisher>, events: &[Envelope]) {
     let store = MemoryStore::default();
     store.append_envelopes(events).unwrap();
-    TestRelay::new(store, Router::builder().publish(publication).build().unwrap())
+    TestRelay::new(store, Router::builder().accept_risk(risks).publish(publication).build().unwrap())
         .drain()
         .await
         .assert_all_dispatched();

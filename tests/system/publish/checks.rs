@@ -2,7 +2,7 @@
 
 use outbox_core::{
     Relay, Router, Status,
-    publish::{DestinationProblem, Outgoing, PublishError, Publisher},
+    publish::{DestinationProblem, Outgoing, Publication, PublishError, Publisher},
     testing::{MemoryBroker, MemoryStore},
 };
 use outbox_tests::{
@@ -85,6 +85,33 @@ async fn events_wait_until_their_destination_has_passed_a_recent_check() {
             .await;
         assert_eq!(publisher.state.lock().unwrap().1, 1, "messages share a check");
     }
+    relay.stop().await;
+}
+
+/// Never answers a check.
+struct Silent;
+
+impl Publisher for Silent {
+    async fn publish(&self, _: Outgoing) -> Result<(), PublishError> {
+        panic!("the destination isn't checked")
+    }
+
+    async fn check(&self, _: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
+        std::future::pending().await
+    }
+}
+
+#[outbox_tests::test(start_paused = true)]
+async fn silent_brokers_delay_a_start_by_five_seconds_in_all() {
+    let (store, broker) = (MemoryStore::default(), MemoryBroker::default());
+    let mut router = Router::builder().discover_only([]).publish(publication(broker.clone(), "orders"));
+    for id in ["tests.first", "tests.second", "tests.third"] {
+        router = router.publish(Publication::new(id, Silent).events("orders.*").to(id)).independent(id);
+    }
+    store.append_envelopes(&[numbered(1)]).unwrap();
+    let relay = Running::start(Relay::new(store, router.build().unwrap()));
+    tokio::time::sleep(Duration::from_secs(7)).await;
+    assert_eq!(broker.messages().len(), 1);
     relay.stop().await;
 }
 
