@@ -4,8 +4,8 @@
 //! each. In the last quarter, a bad deploy has left 19 % of all rows as dead letters.
 
 use outbox_core::{
-    HandlerError, OutboxEvent, Router,
-    publish::{DestinationProblem, Outgoing, Publication, PublishError, Publisher},
+    HandlerError, OutboxEvent, Router, SetupRisk,
+    publish::{Outgoing, Publication, PublishError, Publisher},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -68,7 +68,7 @@ impl Publisher for NoBroker {
         Ok(())
     }
 
-    async fn check(&self, _: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
+    async fn check(&self, _: &[String]) -> Result<Vec<SetupRisk>, PublishError> {
         Ok(Vec::new())
     }
 }

@@ -99,8 +99,8 @@ pub use raise::{
     DueTime, Envelope, EventBuffer, EventMetadata, Raisable, Scheduled, buffer::dropped_events, trace,
 };
 pub use relay::{
-    ConfigError, DestinationErrors, HealthStatus, PassReport, Relay, RelayConfig, RelayError, RelayHandle,
-    RelayHealth, Retention,
+    ConfigError, HealthStatus, PassReport, Relay, RelayConfig, RelayError, RelayHandle, RelayHealth,
+    Retention,
 };
 pub use risk::{RiskSeverity, SetupRisk, SetupRisks};
 #[cfg(feature = "tower")]

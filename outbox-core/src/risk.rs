@@ -149,7 +149,7 @@ impl Error for SetupRisks {}
 ///
 /// An entry that matches no risk is no error: processes share their environment, and an older build lacks newer codes.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct AcceptedRisks {
+pub struct AcceptedRisks {
     in_code: Vec<String>,
     in_environment: Vec<String>,
 }
@@ -177,7 +177,8 @@ impl AcceptedRisks {
         })
     }
 
-    pub(crate) fn contains(&self, risk: &SetupRisk) -> bool {
+    /// Whether the risk is accepted.
+    pub fn contains(&self, risk: &SetupRisk) -> bool {
         let id = risk.id();
         // An entry for a table accepts each of its cascades, whose subjects end in their columns.
         let of_table =
@@ -187,7 +188,11 @@ impl AcceptedRisks {
     }
 
     /// Fails if any of the risks is neither accepted nor a warning.
-    pub(crate) fn judge<'a>(&self, risks: impl Iterator<Item = &'a SetupRisk>) -> Result<(), SetupRisks> {
+    ///
+    /// # Errors
+    ///
+    /// Those risks, with the line that accepts them.
+    pub fn judge<'a>(&self, risks: impl Iterator<Item = &'a SetupRisk>) -> Result<(), SetupRisks> {
         let risks: BTreeSet<_> = risks
             .filter(|risk| risk.severity != RiskSeverity::Warning && !self.contains(risk))
             .cloned()

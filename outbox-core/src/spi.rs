@@ -38,7 +38,7 @@ pub use crate::{
     origin::{Origin, command_line, log},
     panics::catch_panic,
     printed::{code, code_parts, key_list, one_line, prose, shell, visible},
-    publish::{cached::Cached, cloud_event::outgoing, dial::connect_to_any},
+    publish::{cached::Cached, cloud_event::outgoing, dial::connect_to_any, rabbitmq::rabbitmq_queue_risks},
     raise::{ReceiverIds, buffer::LastSave, transaction_outcome::*},
     risk::RiskScope,
     router::HandlerDescriptor,

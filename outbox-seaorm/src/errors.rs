@@ -4,6 +4,6 @@ pub use crate::start::StartError;
 #[cfg(feature = "tower")]
 pub use outbox_core::CallError;
 pub use outbox_core::{
-    CodeLocation, ConfigError, DecodeError, DestinationErrors, EventError, InvalidEventName, RelayError,
-    RiskSeverity, RouterError, RouterErrors, SetupRisk, SetupRisks, StoreError, StoreErrorKind, UnknownValue,
+    CodeLocation, ConfigError, DecodeError, EventError, InvalidEventName, RelayError, RiskSeverity,
+    RouterError, RouterErrors, SetupRisk, SetupRisks, StoreError, StoreErrorKind, UnknownValue,
 };

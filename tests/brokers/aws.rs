@@ -188,7 +188,12 @@ async fn results_of_a_bus_are_matched_by_their_places() {
 }
 
 pub(crate) async fn start_error(publisher: impl Publisher, destination: &str) -> String {
-    let router = Router::builder().publish(publication(publisher, destination)).build().unwrap();
+    start_accepting("", publisher, destination).await
+}
+
+pub(crate) async fn start_accepting(risks: &str, publisher: impl Publisher, destination: &str) -> String {
+    let router =
+        Router::builder().accept_risk(risks).publish(publication(publisher, destination)).build().unwrap();
     Relay::new(MemoryStore::default(), router)
         .run(async {})
         .await
@@ -206,12 +211,12 @@ async fn a_destination_that_would_drop_messages_is_an_error_at_the_start() {
     for (error, expected) in [
         (start_error(topics.clone(), &arn("sns", &name)).await, "it has no subscription"),
         (start_error(topics.clone(), &name).await, "a topic is named by its ARN"),
-        (start_error(topics.accept_loss(), &arn("sns", &name)).await, "starts"),
+        (start_accepting("topic-unsubscribed:*", topics, &arn("sns", &name)).await, "starts"),
         (start_error(buses.clone(), &name).await, "it has no rule"),
-        (start_error(buses.clone().accept_loss(), "missing").await, "it doesn't exist"),
-        (start_error(buses.accept_loss(), &name).await, "starts"),
+        (start_accepting("destination-missing:*", buses.clone(), "missing").await, "it doesn't exist"),
+        (start_accepting("bus-without-rule:*", buses, &name).await, "starts"),
         (start_error(unseen.clone(), &name).await, "allow `events:DescribeEventBus`"),
-        (start_error(unseen.accept_loss(), &name).await, "starts"),
+        (start_accepting("bus-unchecked:*", unseen, &name).await, "starts"),
         (
             start_error(Sqs::new(sqs(&url)), "arn:aws:sqs:eu-west-1:123456789012:a").await,
             "the queue is in eu-west-1",
@@ -284,12 +289,13 @@ async fn an_absence_longer_than_the_retention_is_reported_once() {
     with_destination::<SnsBroker>("aws::retention", async |_, destination| {
         let (queue, source) = (fifo(destination), || SnsBroker::source(&SnsBroker::url(), destination));
         let days_ago = |days| (chrono::Utc::now() - chrono::Days::new(days)).timestamp().cast_unsigned();
-        let mut number = 0;
+        let (mut number, risk) = (0, format!("missed-messages:{queue}"));
         for (days, accepts_loss, expected) in
             [(Some(5), false, 1), (Some(5), true, 0), (Some(3), false, 0), (None, false, 0)]
         {
             let stored = days.map(|days| ("received-until".to_owned(), days_ago(days)));
             let service = Service::at(&queue, stored.into_iter().collect()).await;
+            let service = if accepts_loss { service.accepting(&risk) } else { service };
             for _ in 0..2 {
                 number += 1;
                 publish(
@@ -297,13 +303,16 @@ async fn an_absence_longer_than_the_retention_is_reported_once() {
                     &[numbered(number)],
                 )
                 .await;
-                service.run_until(if accepts_loss { source().accept_loss() } else { source() }, number).await;
+                service.run_until(source(), number).await;
             }
             let reports =
                 service.store.rows().into_iter().filter(|row| row.envelope.event_name() == Jump::MISSED);
             let errors: Vec<_> = reports.map(|row| row.last_error.unwrap().1).collect();
             assert_eq!(errors.len(), expected, "{days:?}");
-            assert!(errors.iter().all(|error| error.contains("may have deleted")), "{errors:?}");
+            assert!(
+                errors.iter().all(|error| error.contains("may have deleted") && error.contains(&risk)),
+                "{errors:?}"
+            );
             let until = service.store.positions(&queue).await.unwrap()["received-until"];
             assert!(accepts_loss || until > days_ago(1), "{days:?}");
         }

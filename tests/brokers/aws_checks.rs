@@ -1,7 +1,7 @@
 //! The states, rights and limits of AWS. Emulators have no rights and never throttle, so a scripted server answers.
 
 use super::{
-    aws::{drain, message, start_error},
+    aws::{drain, message, start_accepting, start_error},
     brokers::aws::{arn, events, sns, sqs},
 };
 use axum::http::{HeaderMap, StatusCode};
@@ -157,22 +157,31 @@ fn topic() -> String {
 
 /// How many of five events count as published after one pass of a relay.
 async fn published(publisher: impl Publisher, destination: &str) -> usize {
+    published_accepting("", publisher, destination).await
+}
+
+async fn published_accepting(risks: &str, publisher: impl Publisher, destination: &str) -> usize {
     let (store, destination) = (MemoryStore::default(), destination.to_owned());
     store.append_envelopes(&placed_many(5)).unwrap();
     let router = Router::builder().publish(publication(publisher, "").to_each(move |_| destination.clone()));
-    Relay::new(store.clone(), router.build().unwrap()).pass().await.unwrap();
+    Relay::new(store.clone(), router.accept_risk(risks).build().unwrap()).pass().await.unwrap();
     assert!(store.rows().iter().all(|row| row.status != Status::Dead));
     store.rows().iter().filter(|row| row.status == Status::Dispatched).count()
 }
 
-/// `expected` is "starts", or a part of the error at the start.
+/// `expected` is "starts", or a part of the error at the start. The line that this error prints lets the events pass.
 async fn has_verdict(publisher: impl Publisher + Clone, destination: &str, expected: &str) {
     let count = published(publisher.clone(), destination).await;
-    let start = start_error(publisher, destination).await;
+    let start = start_error(publisher.clone(), destination).await;
     assert!(
         start.contains(expected) && count == if expected == "starts" { 5 } else { 0 },
         "{expected}: {count}, {start}"
     );
+    if expected != "starts" {
+        let (_, risks) = start.split_once("OUTBOX_ACCEPT_RISKS=").unwrap();
+        assert_eq!(start_accepting(risks, publisher.clone(), destination).await, "starts");
+        assert_eq!(published_accepting(risks, publisher, destination).await, 5);
+    }
 }
 
 #[tokio::test]
@@ -201,7 +210,6 @@ async fn a_topic_gets_events_only_if_it_may_have_a_subscription() {
         let account = Account::with(answers).await;
         for topic in [topic(), arn("sns", "orders.fifo")] {
             has_verdict(account.topics(), &topic, expected).await;
-            has_verdict(account.topics().accept_loss(), &topic, "starts").await;
         }
     }
 }
@@ -219,11 +227,11 @@ async fn a_bus_gets_events_only_if_a_rule_can_pass_them_on() {
         (&[("DescribeEventBus", THROTTLED), ("ListRules", &disabled)], "is disabled"),
         (&[("ListRules", &first), ("ListRules2", &second)], "starts"),
         (&[("ListTargetsByRule", DENIED)], "allow `events:ListTargetsByRule`"),
+        (&[("ListTargetsByRule", DENIED)], "bus-unchecked:bus"),
         (&[("DescribeEventBus", DENIED)], "starts"),
     ] {
         let account = Account::with(answers).await;
         has_verdict(account.buses(), "bus", expected).await;
-        has_verdict(account.buses().accept_loss(), "bus", "starts").await;
     }
 }
 
@@ -256,8 +264,11 @@ async fn one_visible_target_is_enough_and_its_rule_is_checked_first_next_time() 
     let account = Account::with(&[("ListRules", rules), ("ListTargetsByRuleOther", DENIED)]).await;
     let (buses, names) = (account.buses(), ["bus".to_owned()]);
     assert_eq!(buses.check(&names).await.unwrap(), []);
-    account.set(&[("ListTargetsByRuleOwn", r#"{"Targets": []}"#)]);
-    assert!(buses.check(&names).await.unwrap()[0].problem.contains("\"Own\" has no target"));
+    account.set(&[
+        ("ListTargetsByRuleOwn", r#"{"Targets": []}"#),
+        ("ListTargetsByRuleOther", r#"{"Targets": []}"#),
+    ]);
+    assert!(buses.check(&names).await.unwrap()[0].problem().contains("\"Own\" has no target"));
 }
 
 const CHECKS: [&str; 5] =
@@ -278,8 +289,6 @@ async fn a_throttled_first_check_delays_only_events_that_could_be_lost() {
     for _ in 0..5 {
         assert_eq!(published(buses.clone(), "bus").await + published(topics.clone(), &topic()).await, 0);
     }
-    all_pass(buses.accept_loss(), "bus").await;
-    all_pass(topics.accept_loss(), &topic()).await;
     all_pass(account.queues(), "queue").await;
 }
 
@@ -373,7 +382,7 @@ async fn a_refused_call_names_its_right_and_holds_up_no_other_destination() {
 async fn a_destination_that_cannot_be_checked_hides_no_problem_of_another() {
     let account = Account::with(&[("GetQueueAttributes", DENIED)]).await;
     let problems = account.queues().check(&["queue".into(), "no queue".into()]).await.unwrap();
-    assert_eq!(problems[0].destination, "no queue");
+    assert_eq!(problems[0].subject(), "no_queue");
 }
 
 /// The topic can have a higher limit than the default.

@@ -9,8 +9,8 @@ use super::{
 use async_nats::jetstream::stream::{Config, DiscardPolicy};
 use lapin::types::AMQPValue;
 use outbox_core::{
-    Envelope, OutboxEvent, Relay, Router, Status,
-    publish::{DestinationProblem, Outgoing, Publication, PublishError, Publisher},
+    Envelope, OutboxEvent, Relay, Router, SetupRisk, Status,
+    publish::{Outgoing, Publication, PublishError, Publisher},
     testing::MemoryStore,
 };
 use outbox_tests::{
@@ -154,7 +154,7 @@ impl Publisher for Failing {
         Err(PublishError::unavailable("it is full"))
     }
 
-    async fn check(&self, _: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
+    async fn check(&self, _: &[String]) -> Result<Vec<SetupRisk>, PublishError> {
         Ok(Vec::new())
     }
 }

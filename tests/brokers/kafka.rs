@@ -10,7 +10,7 @@ use outbox_tests::{
     database::unique_name,
     events::OrderNumbered,
     foreign::{events, send, send_with},
-    receiving::Service,
+    receiving::{Service, numbered, publication, publish_accepting},
     wait::{TIMEOUT, until},
 };
 use rdkafka::{
@@ -63,12 +63,16 @@ async fn small_messages_reach_a_topic_with_a_small_limit() {
 }
 
 #[tokio::test]
-async fn a_topic_that_drops_events_is_reported_unless_it_is_accepted() {
+async fn a_topic_that_drops_events_is_refused_unless_it_is_accepted() {
     let (_, topic) = topic("publish::kafka::compact", 1, &[("cleanup.policy", "compact,delete")]).await;
     let kafka = Kafka::new(&KafkaBroker::url()).unwrap();
     let problems = kafka.check(std::slice::from_ref(&topic)).await.unwrap();
-    assert!(problems[0].problem.contains("only the last event of each key"), "{problems:?}");
-    assert_eq!(kafka.accept_loss(&topic).check(&[topic]).await.unwrap(), []);
+    let [risk] = &problems[..] else { panic!("{problems:?}") };
+    assert!(
+        risk.to_string().starts_with(&format!("topic-compacted:{topic}: the topic keeps only")),
+        "{risk}"
+    );
+    publish_accepting(&format!("topic-compacted:{topic}"), publication(kafka, &topic), &[numbered(1)]).await;
 }
 
 #[tokio::test]

@@ -12,7 +12,7 @@ use outbox_rabbitmq::RabbitMq;
 use outbox_tests::{
     log::Log,
     own_server::{OwnServer, free_port},
-    receiving::{Service, numbered, publication, publish},
+    receiving::{Service, numbered, publication, publish, publish_accepting},
     wait::until,
 };
 use serde_json::json;
@@ -30,9 +30,12 @@ async fn is_refused(publisher: impl Publisher, reason: &str) {
     assert!(error.contains(reason) && !error.contains("s3cret"), "{error}");
 }
 
-async fn is_unchecked(publisher: impl Publisher, permission: &str) {
-    let problem = publisher.check(&["orders".into()]).await.unwrap()[0].to_string();
-    assert!(problem.contains(permission) && problem.contains(".accept_loss("), "{problem}");
+async fn is_unchecked(publisher: impl Publisher, subject: &str, permission: &str) {
+    let problem = publisher.check(&["orders.placed".into()]).await.unwrap()[0].to_string();
+    assert!(
+        problem.contains(permission) && problem.starts_with(&format!("stream-unchecked:{subject}: ")),
+        "{problem}"
+    );
 }
 
 /// Asserts that the clients have logged something, but no password.
@@ -61,9 +64,15 @@ async fn nats_accepts_tls_and_the_login_in_its_address() {
     let shop = login("shop:s3cret%40%2F%2C").declare();
     an_event_passes(shop.clone(), shop.subscribe("mail", "orders"), 1).await;
     // These may not check the stream.
-    is_unchecked(login("sender:s3cret"), "$JS.API.STREAM.NAMES").await;
-    is_unchecked(login("finder:s3cret").accept_loss("other"), "$JS.API.STREAM.INFO.orders").await;
-    an_event_passes(login("sender:s3cret").accept_loss("orders"), shop.subscribe("mail", "orders"), 2).await;
+    is_unchecked(login("sender:s3cret"), "orders.placed", "$JS.API.STREAM.NAMES").await;
+    is_unchecked(login("finder:s3cret"), "orders", "$JS.API.STREAM.INFO.orders").await;
+    publish_accepting(
+        "stream-unchecked:orders",
+        publication(login("sender:s3cret"), "orders"),
+        &[numbered(2)],
+    )
+    .await;
+    Service::default().run_until(shop.subscribe("mail", "orders"), 2).await;
     let error =
         login("sender:s3cret").subscribe("mail", "orders").connect(&Positions::new()).await.unwrap_err();
     assert!(error.to_string().contains("may not publish to $JS.API.STREAM.INFO"), "{error}");

@@ -88,17 +88,16 @@ async fn a_relay_does_not_start_with_a_stream_that_is_missing_or_can_lose_messag
         ("tests-missing", "no stream stores these messages", "nats stream add"),
         (
             "tests-full",
-            "its stream \"tests-full\" can lose messages: it drops old messages",
+            "stream-discards-old:tests-full: a full stream drops old messages",
             "set `discard` to `new`",
         ),
         ("tests-subject", "`max_msgs_per_subject`", "`discard_new_per_subject`"),
-        ("tests-memory", "it is kept in memory", "use file storage"),
-        ("tests.*", "it isn't a valid subject", "without wildcards"),
+        ("tests-memory", "stream-in-memory:tests-memory", "use file storage"),
+        ("tests.*", "isn't a valid subject", "without wildcards"),
     ] {
         let error = start(&nats, subject).await.unwrap_err().to_string();
         assert!(error.contains(problem) && error.contains(remedy), "{error}");
     }
-    start(&nats.clone().accept_loss("tests-full"), "tests-full").await.unwrap();
 }
 
 #[tokio::test]
@@ -120,7 +119,7 @@ async fn one_command_creates_a_stream_for_all_missing_subjects() {
     let nats = Nats::new(&url()).unwrap();
     let subjects = ["tests-absent.a", "tests-absent.b", "tests-other"].map(str::to_owned);
     let problems = nats.check(&subjects).await.unwrap();
-    let commands: Vec<_> = problems.iter().map(|problem| problem.remedy.split('`').nth(1).unwrap()).collect();
+    let commands: Vec<_> = problems.iter().map(|problem| problem.fix().split('`').nth(1).unwrap()).collect();
     let both = "nats stream add tests-absent --subjects tests-absent.a,tests-absent.b";
     assert_eq!(commands, [both, both, "nats stream add tests-other --subjects tests-other"]);
 }

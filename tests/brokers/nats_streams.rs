@@ -129,8 +129,12 @@ async fn a_stream_that_keeps_nothing_for_a_subscription_is_refused() {
         let error = source("tests-retention").connect(&Positions::new()).await.unwrap_err();
         assert!(matches!(error, SourceError::Rejected(_)) && error.to_string().contains(name), "{error}");
     }
-    let nats = Nats::new(&url()).unwrap().accept_loss("tests-retention");
-    nats.subscribe("tests", "tests-retention").connect(&Positions::new()).await.unwrap();
+    let service = Service::default().accepting("stream-interest:tests-retention");
+    let is_receiving = async || {
+        send::<NatsBroker>("tests-retention", &events(1..2)).await;
+        !service.numbers().is_empty()
+    };
+    service.consumer(source("tests-retention")).run(until("it receives", is_receiving)).await.unwrap();
 }
 
 #[tokio::test]
@@ -142,6 +146,7 @@ async fn messages_that_a_stream_deletes_unread_are_reported_once() {
     service.run_until(source(name), 6).await;
     assert_eq!(service.jumps(), [], "a new subscription has missed nothing");
     let accepting = Service::at("tests", service.store.positions("tests").await.unwrap()).await;
+    let accepting = accepting.accepting("missed-messages:tests-gaps");
 
     // At the beginning, in the middle and at the end.
     send::<NatsBroker>(name, &events(7..13)).await;
@@ -151,8 +156,10 @@ async fn messages_that_a_stream_deletes_unread_are_reported_once() {
     let missed = || service.jumps().iter().map(|jump| jump.2).sum::<u64>();
     service.run_until(source(name), 11).await;
     assert_eq!((service.numbers(), missed()), (vec![3, 4, 5, 6, 9, 11], 4));
-    accepting.run_until(Nats::new(&url()).unwrap().accept_loss(name).subscribe("tests", name), 11).await;
+    accepting.run_until(source(name), 11).await;
     assert_eq!(accepting.jumps(), []);
+    let error = service.store.rows().into_iter().find_map(|row| row.last_error).unwrap().1;
+    assert!(error.contains("accept the risk `missed-messages:tests-gaps`"), "{error}");
 
     // No message follows them.
     send::<NatsBroker>(name, &events(13..15)).await;

@@ -138,7 +138,7 @@ async fn nothing_is_declared_over_an_exchange_or_queue_with_other_arguments() {
     let (kind, options) = (ExchangeKind::Fanout, ExchangeDeclareOptions::default());
     channel.exchange_declare(name.as_str().into(), kind, options, FieldTable::default()).await.unwrap();
     let problems = rabbitmq.check(std::slice::from_ref(&name)).await.unwrap();
-    assert!(problems[0].problem.contains("inequivalent arg"), "{problems:?}");
+    assert!(problems[0].problem().contains("inequivalent arg"), "{problems:?}");
     broker.delete(&name).await;
 }
 
@@ -351,11 +351,13 @@ async fn a_queue_is_refused_while_another_instance_receives() {
     let (_, queue) =
         exchange("publish::rabbitmq::standby", &[("x-delivery-limit", AMQPValue::LongInt(20))]).await;
     let source = || RabbitMqBroker::source(&RabbitMqBroker::url(), &queue);
-    let mut active = source().accept_loss();
-    active.connect(&Positions::new()).await.unwrap();
+    let service = Service::default().accepting("queue-delivery-limit:*");
+    let active = service.start(source());
+    send::<RabbitMqBroker>(&queue, &events(1..2)).await;
+    service.until(1).await;
     let error = source().connect(&Positions::new()).await.unwrap_err();
     assert!(matches!(error, SourceError::Rejected(_)), "{error}");
-    active.disconnect().await;
+    active.stop().await;
 }
 
 #[tokio::test]

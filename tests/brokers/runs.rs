@@ -2,8 +2,8 @@
 
 use super::brokers::kafka::KafkaBroker;
 use outbox_core::{
-    Envelope, HandlerError, OutboxEvent, Relay, Router, RouterBuilder, Status,
-    publish::{DestinationProblem, Outgoing, Publication, PublishError, Publisher},
+    Envelope, HandlerError, OutboxEvent, Relay, Router, RouterBuilder, SetupRisk, Status,
+    publish::{Outgoing, Publication, PublishError, Publisher},
     testing::MemoryStore,
 };
 use outbox_kafka::Kafka;
@@ -40,7 +40,7 @@ impl Publisher for Scripted {
         self.confirms
     }
 
-    async fn check(&self, _: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
+    async fn check(&self, _: &[String]) -> Result<Vec<SetupRisk>, PublishError> {
         Ok(Vec::new())
     }
 }

@@ -79,7 +79,7 @@ pub(crate) struct Address {
 pub(crate) struct Node {
     /// The name that identifies the node in errors, logs and Service Bus tokens.
     pub(crate) name: String,
-    address: String,
+    pub(crate) address: String,
     /// The expected kind of node, `queue` or `topic`. Set only for Artemis, which rejects a link to another kind.
     capability: Option<&'static str>,
 }

@@ -232,7 +232,7 @@ impl Connection {
         self.await_response(RESPONSE_TIMEOUT, attached.link.close()).await
     }
 
-    async fn begin(&self, session: fe2o3_amqp::session::Builder) -> Result<SessionHandle<()>> {
+    pub(crate) async fn begin(&self, session: fe2o3_amqp::session::Builder) -> Result<SessionHandle<()>> {
         let begin = async {
             let mut handle = self.handle.lock().await;
             let session = Box::pin(session.begin(&mut handle)).await;

@@ -12,7 +12,10 @@ pub use consume::Subscription;
 pub use service_bus::Token;
 
 use broker::{Broker, Product};
-use outbox_core::publish::{DestinationProblem, Outgoing, PublishError, Publisher};
+use outbox_core::{
+    SetupRisk,
+    publish::{Outgoing, PublishError, Publisher},
+};
 use publish::{Destinations, Senders};
 use service_bus::Credential;
 use std::{error::Error, fmt, sync::Arc};
@@ -96,8 +99,11 @@ impl Amqp {
         self.with(|_, destinations| destinations.add_topic(name, subscription))
     }
 
-    /// Allows publishing to destinations that weren't declared with [`queue`](Self::queue) or [`topic`](Self::topic).
-    /// **If such a destination is a topic, an event that matches no subscription counts as published, and is lost.**
+    /// On Artemis, allows publishing to any address that wasn't declared with [`queue`](Self::queue) or [`topic`](Self::topic),
+    /// not only to a queue. **An event for an address without a queue then counts as published, and is lost.**
+    ///
+    /// This isn't a risk with a code, because it changes the link that the client requests, and Artemis then doesn't show what the
+    /// address is. It has no effect on other brokers.
     #[must_use]
     pub fn accept_loss(self) -> Self {
         self.with(|_, destinations| destinations.accepts_loss = true)
@@ -155,8 +161,8 @@ impl Publisher for Amqp {
         if self.keeps_order() { publish::in_batches(&self.senders, messages).await } else { 0 }
     }
 
-    async fn check(&self, destinations: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
-        publish::problems(&self.senders, destinations).await
+    async fn check(&self, destinations: &[String]) -> Result<Vec<SetupRisk>, PublishError> {
+        publish::risks(&self.senders, destinations).await
     }
 
     fn is_valid_destination(&self, name: &str) -> bool {

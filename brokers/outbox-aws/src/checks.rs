@@ -5,7 +5,7 @@ use crate::{
     batches::DestinationCache,
     fault::{Fault, Kind},
 };
-use outbox_core::publish::{DestinationProblem, PublishError};
+use outbox_core::{SetupRisk, publish::PublishError};
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -13,15 +13,15 @@ use tokio::time::timeout;
 /// than the relay's timeout for the check.
 const RECHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(crate) type Finding = Option<DestinationProblem>;
+pub(crate) type Finding = Option<SetupRisk>;
 
 /// A publisher that can check whether a queue, topic or event bus is ready to receive messages.
 pub(crate) trait Inspect: Sync {
     /// The AWS CLI command that creates a destination, for use in error messages.
     const CREATE_COMMAND: &str;
 
-    /// Returns whether publishing unchecked risks loss, because AWS could confirm a message and then drop it.
-    fn needs_check(&self) -> bool;
+    /// Whether publishing unchecked risks loss, because AWS could confirm a message and then drop it.
+    const NEEDS_CHECK: bool;
 
     fn inspect(&self, destination: &str) -> impl Future<Output = Result<Finding, Fault>> + Send;
 }
@@ -37,18 +37,18 @@ struct CachedCheck {
 pub(crate) struct Checks(DestinationCache<CachedCheck>);
 
 impl Checks {
-    /// Checks the destinations and returns their problems. Returns an error only if no problem was found, so that a
-    /// failed check doesn't hide the problems of other destinations.
+    /// Checks the destinations and returns their risks. Returns an error only if no risk was found, so that a
+    /// failed check doesn't hide the risks of other destinations.
     pub(crate) async fn all(
         &self,
         publisher: &impl Inspect,
         destinations: &[String],
-    ) -> Result<Vec<DestinationProblem>, PublishError> {
-        let mut problems = Vec::new();
+    ) -> Result<Vec<SetupRisk>, PublishError> {
+        let mut risks = Vec::new();
         let mut failure = None;
         for destination in destinations {
             match self.one(publisher, destination).await {
-                Ok(finding) => problems.extend(finding),
+                Ok(finding) => risks.extend(finding),
                 // Stop here, because the remaining checks would probably take as long to fail.
                 Err(error @ PublishError::Unavailable(_)) => {
                     failure = Some(error);
@@ -58,8 +58,8 @@ impl Checks {
             }
         }
         match failure {
-            Some(error) if problems.is_empty() => Err(error),
-            _ => Ok(problems),
+            Some(error) if risks.is_empty() => Err(error),
+            _ => Ok(risks),
         }
     }
 
@@ -76,9 +76,9 @@ impl Checks {
         let finding = match response {
             Ok(finding) => finding,
             Err(fault) if matches!(fault.kind, Kind::Throttled | Kind::Temporary) => {
-                return self.handle_failed_check(destination, &fault, publisher.needs_check());
+                return self.handle_failed_check(destination, &fault, P::NEEDS_CHECK);
             }
-            Err(fault) => Some(fault.problem(destination, P::CREATE_COMMAND)?),
+            Err(fault) => Some(fault.into_risk(destination, P::CREATE_COMMAND)?),
         };
         self.0.set(destination, CachedCheck { finding: finding.clone(), is_stale: false });
         Ok(finding)

@@ -4,14 +4,18 @@ use crate::{
     batches::{Batches, DestinationCache, Outcome, Service},
     checks::{Checks, Finding, Inspect},
     entry::Entry,
-    fault::{Fault, Kind, problem},
+    fault::{Fault, Kind},
 };
 use aws_sdk_eventbridge::{
     Client,
     types::{PutEventsRequestEntry, PutEventsResultEntry, Rule, RuleState},
 };
-use outbox_core::publish::{DestinationProblem, Order, Outgoing, PublishError, Publisher};
+use outbox_core::{
+    SetupRisk,
+    publish::{Order, Outgoing, PublishError, Publisher},
+};
 use serde::Deserialize;
+use serde_json::Value;
 use std::{fmt, sync::Arc};
 
 /// A publisher for EventBridge. A destination is the name or the ARN of an event bus. Clones share batch requests.
@@ -22,33 +26,23 @@ pub struct EventBridge {
     /// The rule of each bus that last had a target. It is checked first, because the credentials may not be permitted to list the
     /// targets of other rules, and each denial can trigger an alarm.
     working_rules: Arc<DestinationCache<Option<String>>>,
-    accepts_loss: bool,
 }
 
 struct Buses(Client);
 
+const HIDDEN_TARGETS: &str = "can't be checked for a target; allow `events:ListTargetsByRule`";
+
 impl EventBridge {
     /// Creates a publisher that uses your SDK client, with its region, credentials and retry settings.
     pub fn new(client: Client) -> Self {
-        Self {
-            batches: Batches::new(Buses(client)),
-            checks: Arc::default(),
-            working_rules: Arc::default(),
-            accepts_loss: false,
-        }
-    }
-
-    /// Allows publishing to a bus that has no enabled rule with a target, or that the credentials may not inspect. By
-    /// default, events for such a bus wait, because EventBridge confirms events that it delivers nowhere.
-    #[must_use]
-    pub fn accept_loss(self) -> Self {
-        Self { accepts_loss: true, checks: Arc::default(), ..self }
+        Self { batches: Batches::new(Buses(client)), checks: Arc::default(), working_rules: Arc::default() }
     }
 
     /// Checks that the bus has a rule that can forward events. Fails if the bus doesn't exist.
     async fn inspect_rules(&self, bus: &str) -> Result<Finding, Fault> {
         let mut page = None;
         let mut reason = None;
+        let mut code = "bus-without-rule";
         let working = self.working_rules.get(bus).flatten();
         loop {
             let request = self.batches.service.0.list_rules().event_bus_name(bus).set_next_token(page);
@@ -60,6 +54,9 @@ impl EventBridge {
                     self.working_rules.set(bus, rule.name.clone());
                     return Ok(None);
                 };
+                if rule_problem == HIDDEN_TARGETS {
+                    (code, reason) = ("bus-unchecked", None);
+                }
                 reason.get_or_insert_with(|| {
                     format!(" that is known to work ({:?} {rule_problem})", rule.name().unwrap_or_default())
                 });
@@ -68,11 +65,8 @@ impl EventBridge {
             if page.is_none() {
                 let text =
                     format!("it has no rule{}, so it would drop the events", reason.unwrap_or_default());
-                return Ok(Some(problem(
-                    bus,
-                    &text,
-                    "give it an enabled rule with a target, or call `.accept_loss()`",
-                )));
+                let fix = "give it an enabled rule with a target, whose pattern matches your events";
+                return Ok(Some(SetupRisk::new(code, bus, text, fix)));
             }
         }
     }
@@ -85,43 +79,53 @@ impl EventBridge {
         if rule.schedule_expression().is_some() && rule.event_pattern().is_none() {
             return Ok(Some("has only a schedule"));
         }
+        if serde_json::from_str(rule.event_pattern().unwrap_or_default())
+            .is_ok_and(|all| takes_only_aws(&all))
+        {
+            return Ok(Some("takes only `aws.` sources"));
+        }
         let request = self.batches.service.0.list_targets_by_rule().event_bus_name(bus);
         match request.set_rule(rule.name.clone()).send().await.map_err(Fault::from) {
             Ok(response) => Ok(response.targets().is_empty().then_some("has no target")),
             Err(fault) if fault.kind == Kind::Missing => Ok(Some("was deleted")),
             Err(fault) if matches!(fault.kind, Kind::Throttled | Kind::Temporary) => Err(fault),
-            Err(_) => Ok(Some("can't be checked for a target; allow `events:ListTargetsByRule`")),
+            Err(_) => Ok(Some(HIDDEN_TARGETS)),
         }
     }
 }
 
 impl Inspect for EventBridge {
     const CREATE_COMMAND: &str = "aws events create-event-bus";
-
-    fn needs_check(&self) -> bool {
-        !self.accepts_loss
-    }
+    const NEEDS_CHECK: bool = true;
 
     async fn inspect(&self, bus: &str) -> Result<Finding, Fault> {
         let described = self.batches.service.0.describe_event_bus().name(valid(bus)?).send().await;
-        match described.map_err(Fault::from) {
-            Ok(_) if self.accepts_loss => return Ok(None),
-            Err(fault) if self.accepts_loss || !fault.other_calls_may_succeed() => {
-                return Err(fault.with_permission_hint("allow `events:DescribeEventBus`"));
-            }
-            _ => {}
+        if let Err(fault) = described.map_err(Fault::from)
+            && !fault.other_calls_may_succeed()
+        {
+            return Err(fault.with_permission_hint("allow `events:DescribeEventBus`"));
         }
         match self.inspect_rules(bus).await {
-            Err(fault) if matches!(fault.kind, Kind::Denied | Kind::Key) => Ok(Some(problem(
-                bus,
-                &format!(
+            Err(fault) if matches!(fault.kind, Kind::Denied | Kind::Key) => {
+                let problem = format!(
                     "it can't be checked, and events for a missing bus are lost without an error ({fault})"
-                ),
-                "allow `events:DescribeEventBus` and `events:ListRules`, or call `.accept_loss()`",
-            ))),
+                );
+                let fix = "allow `events:DescribeEventBus` and `events:ListRules`";
+                Ok(Some(SetupRisk::new("bus-unchecked", bus, problem, fix)))
+            }
             result => result,
         }
     }
+}
+
+/// Whether an event pattern matches only sources that begin with `aws.`, which are reserved for the services of AWS.
+fn takes_only_aws(pattern: &Value) -> bool {
+    let is_aws = |source: &Value| {
+        let forms = [source, &source["prefix"], &source["wildcard"], &source["equals-ignore-case"]];
+        forms.into_iter().filter_map(Value::as_str).any(|text| text.starts_with("aws."))
+    };
+    pattern["source"].as_array().is_some_and(|sources| sources.iter().all(is_aws))
+        || pattern["$or"].as_array().is_some_and(|patterns| patterns.iter().all(takes_only_aws))
 }
 
 fn valid(bus: &str) -> Result<&str, Fault> {
@@ -188,7 +192,7 @@ impl Publisher for EventBridge {
         self.batches.publish(message).await
     }
 
-    async fn check(&self, buses: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
+    async fn check(&self, buses: &[String]) -> Result<Vec<SetupRisk>, PublishError> {
         self.checks.all(self, buses).await
     }
 

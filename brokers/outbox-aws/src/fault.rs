@@ -2,7 +2,7 @@
 
 use aws_smithy_runtime_api::client::result::SdkError;
 use aws_smithy_types::error::metadata::ProvideErrorMetadata;
-use outbox_core::publish::{DestinationProblem, PublishError};
+use outbox_core::{SetupRisk, publish::PublishError};
 use std::{error::Error, fmt};
 
 /// The AWS error codes for a missing destination. The two SQS codes must stay first, because they are selected by
@@ -113,22 +113,19 @@ impl Fault {
         matches!(self.kind, Kind::Denied | Kind::Key | Kind::Throttled)
     }
 
-    /// Converts the fault of a destination check into a problem to report, or into an error if the check was
+    /// Converts the fault of a destination check into a fatal risk, or into an error if the check was
     /// inconclusive. `create` is the command that creates the destination.
-    pub(crate) fn problem(self, destination: &str, create: &str) -> Result<DestinationProblem, PublishError> {
+    pub(crate) fn into_risk(self, destination: &str, create: &str) -> Result<SetupRisk, PublishError> {
+        let fatal =
+            |code, problem: &str, fix: &str| Ok(SetupRisk::new(code, destination, problem, fix).fatal());
+        let create = format!("create it with `{create}`, or check the region and the account");
         match self.kind {
-            Kind::Missing => {
-                let create = format!("create it with `{create}`, or check the region and the account");
-                Ok(match self.permission_hint {
-                    Some(permission_hint) => problem(
-                        destination,
-                        "it doesn't exist, or this login may not see it",
-                        &format!("{create}; if it exists, {permission_hint}"),
-                    ),
-                    None => problem(destination, "it doesn't exist", &create),
-                })
+            Kind::Missing if let Some(hint) = self.permission_hint => {
+                let problem = "it doesn't exist, or this login may not see it";
+                fatal("destination-missing", problem, &format!("{create}; if it exists, {hint}"))
             }
-            Kind::Invalid => Ok(problem(destination, &self.text, "correct its name")),
+            Kind::Missing => fatal("destination-missing", "it doesn't exist", &create),
+            Kind::Invalid => fatal("destination-unusable", &self.text, "correct its name"),
             Kind::Denied | Kind::Key => Err(PublishError::rejected(self.to_string())),
             Kind::Throttled | Kind::Temporary => Err(PublishError::unavailable(self.text)),
         }
@@ -146,14 +143,6 @@ impl fmt::Display for Fault {
             (_, Some(permission_hint)) => write!(f, "; {permission_hint}"),
             (_, None) => Ok(()),
         }
-    }
-}
-
-pub(crate) fn problem(destination: &str, problem: &str, remedy: &str) -> DestinationProblem {
-    DestinationProblem {
-        destination: destination.to_owned(),
-        problem: problem.to_owned(),
-        remedy: remedy.to_owned(),
     }
 }
 

@@ -4,14 +4,17 @@ use crate::{
     batches::{Batches, Outcome, Service, by_id, fifo_order, is_fifo},
     checks::{Checks, Finding, Inspect},
     entry::Entry,
-    fault::{Fault, Kind, problem},
+    fault::{Fault, Kind},
 };
 use aws_sdk_sns::{
     Client,
     error::BuildError,
     types::{MessageAttributeValue, PublishBatchRequestEntry},
 };
-use outbox_core::publish::{DestinationProblem, Order, Outgoing, PublishError, Publisher};
+use outbox_core::{
+    SetupRisk,
+    publish::{Order, Outgoing, PublishError, Publisher},
+};
 use std::{fmt, sync::Arc};
 
 /// A publisher for standard and FIFO topics of SNS. A destination is the ARN of a topic. Clones share batch requests.
@@ -19,7 +22,6 @@ use std::{fmt, sync::Arc};
 pub struct Sns {
     batches: Arc<Batches<Topics>>,
     checks: Arc<Checks>,
-    accepts_loss: bool,
 }
 
 struct Topics(Client);
@@ -27,14 +29,7 @@ struct Topics(Client);
 impl Sns {
     /// Creates a publisher that uses your SDK client, with its region, credentials and retry settings.
     pub fn new(client: Client) -> Self {
-        Self { batches: Batches::new(Topics(client)), checks: Arc::default(), accepts_loss: false }
-    }
-
-    /// Allows publishing to a topic without subscriptions, which drops its messages, or to one that the credentials may not
-    /// inspect. By default, events for such a topic wait.
-    #[must_use]
-    pub fn accept_loss(self) -> Self {
-        Self { accepts_loss: true, checks: Arc::default(), ..self }
+        Self { batches: Batches::new(Topics(client)), checks: Arc::default() }
     }
 
     /// Checks a topic by its subscriptions alone. `fault` is the reason why its attributes are unknown.
@@ -50,7 +45,7 @@ impl Sns {
         }
         let text =
             format!("it can't be checked, and if it has no subscription, it drops the messages ({fault})");
-        Ok(Some(problem(topic, &text, "grant that permission, or call `.accept_loss()`")))
+        Ok(Some(SetupRisk::new("topic-unchecked", topic, text, "grant that permission")))
     }
 
     /// Checks that the topic has a confirmed subscription. SNS lists other subscriptions with a status instead of an
@@ -72,17 +67,14 @@ impl Sns {
     }
 }
 
-fn unsubscribed(topic: &str, otherwise: &str) -> DestinationProblem {
-    let remedy = format!("create and confirm one, or call `.accept_loss()`{otherwise}");
-    problem(topic, "it has no subscription, so it would drop the messages", &remedy)
+fn unsubscribed(topic: &str, otherwise: &str) -> SetupRisk {
+    let problem = "it has no subscription, so it would drop the messages";
+    SetupRisk::new("topic-unsubscribed", topic, problem, format!("create and confirm one{otherwise}"))
 }
 
 impl Inspect for Sns {
     const CREATE_COMMAND: &str = "aws sns create-topic";
-
-    fn needs_check(&self) -> bool {
-        !self.accepts_loss
-    }
+    const NEEDS_CHECK: bool = true;
 
     async fn inspect(&self, topic: &str) -> Result<Finding, Fault> {
         let request = self.batches.service.0.get_topic_attributes().topic_arn(arn(topic)?);
@@ -91,11 +83,7 @@ impl Inspect for Sns {
             Err(fault) if fault.other_calls_may_succeed() => {
                 self.batches.limits.set(topic, self.batches.limits.get(topic).flatten());
                 let fault = fault.with_permission_hint("allow `sns:GetTopicAttributes`");
-                return if self.accepts_loss {
-                    Err(fault)
-                } else {
-                    self.inspect_without_attributes(topic, fault).await
-                };
+                return self.inspect_without_attributes(topic, fault).await;
             }
             Err(fault) => return Err(fault),
         };
@@ -103,7 +91,7 @@ impl Inspect for Sns {
         self.batches.limits.set(topic, number("MaximumMessageSize").or(Some(Topics::MAX_BYTES)));
         // An archive is switched off with an empty policy.
         let has_archive = attributes.get("ArchivePolicy").is_some_and(|policy| policy.contains(':'));
-        if self.accepts_loss || has_archive || number("SubscriptionsConfirmed") != Some(0) {
+        if has_archive || number("SubscriptionsConfirmed") != Some(0) {
             return Ok(None);
         }
         // The count can lag behind the list of subscriptions, so rely on it only if listing fails.
@@ -168,7 +156,7 @@ impl Publisher for Sns {
         self.batches.publish(message).await
     }
 
-    async fn check(&self, topics: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
+    async fn check(&self, topics: &[String]) -> Result<Vec<SetupRisk>, PublishError> {
         self.checks.all(self, topics).await
     }
 

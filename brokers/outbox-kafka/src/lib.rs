@@ -16,9 +16,12 @@ pub use subscription::Subscription;
 
 use client::{Client, is_too_large};
 use in_order::InOrder;
-use outbox_core::publish::{DestinationProblem, Outgoing, PublishError, Publisher};
+use outbox_core::{
+    SetupRisk,
+    publish::{Outgoing, PublishError, Publisher},
+};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
-use std::{collections::BTreeSet, error::Error, sync::Arc};
+use std::{error::Error, sync::Arc};
 
 /// Publishes events to the topics of an Apache Kafka cluster, and receives them. Clones share the connection.
 #[derive(Clone, Debug)]
@@ -26,7 +29,6 @@ pub struct Kafka {
     client: Arc<Client>,
     in_order: Arc<InOrder>,
     declares: bool,
-    lossy: BTreeSet<String>,
 }
 
 impl Kafka {
@@ -54,7 +56,7 @@ impl Kafka {
 
     fn of(client: Client) -> Self {
         let in_order = Arc::new(InOrder::new(client.config(), client.callbacks.clone()));
-        Self { client: Arc::new(client), in_order, declares: false, lossy: BTreeSet::new() }
+        Self { client: Arc::new(client), in_order, declares: false }
     }
 
     /// Creates a client like [`with_settings`](Self::with_settings) that authenticates with tokens (`OAUTHBEARER`),
@@ -85,14 +87,6 @@ impl Kafka {
     #[must_use]
     pub fn declare(mut self) -> Self {
         self.declares = true;
-        self
-    }
-
-    /// Accepts a topic that can lose messages, for example because it has only one replica, or whose settings the login may not
-    /// read. Without this, a relay doesn't publish to it, and a consumer reports the messages that it has missed.
-    #[must_use]
-    pub fn accept_loss(mut self, topic: &str) -> Self {
-        self.lossy.insert(topic.to_owned());
         self
     }
 
@@ -137,11 +131,11 @@ impl Publisher for Kafka {
         self.in_order.send(&self.client, &messages).await
     }
 
-    async fn check(&self, destinations: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
+    async fn check(&self, destinations: &[String]) -> Result<Vec<SetupRisk>, PublishError> {
         if self.declares {
             topics::create(&self.client, destinations).await?;
         }
-        topics::problems(&self.client, destinations, &self.lossy).await
+        topics::risks(&self.client, destinations).await
     }
 
     fn is_valid_destination(&self, name: &str) -> bool {

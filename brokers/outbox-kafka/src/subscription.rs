@@ -199,7 +199,7 @@ impl Subscription {
     }
 
     /// Advances the read offsets past the first `count` buffered messages. Records each range of earlier offsets that
-    /// Kafka deleted unread, unless message loss is accepted for the topic.
+    /// Kafka deleted unread.
     async fn check_buffered(&mut self, count: usize) -> Result<(), SourceError> {
         let partitions = distinct(self.progress.buffered[..count].iter().map(|(partition, ..)| partition));
         let committed = self.committed(&partitions).await?.offsets;
@@ -223,7 +223,7 @@ impl Subscription {
     }
 
     fn record_missed(&mut self, (topic, number): &Partition, from: u64, to: u64) {
-        if from < to && !self.kafka.lossy.contains(topic) {
+        if from < to {
             self.progress.jumps.push(Jump::new(partition_name(topic, *number), from, to));
         }
     }

@@ -1,20 +1,14 @@
 //! Creates topics, and finds those that are missing or could lose messages.
 
 use crate::client::{Client, REQUEST_TIMEOUT, denied, publish_error};
-use outbox_core::publish::{DestinationProblem, PublishError};
+use outbox_core::{SetupRisk, publish::PublishError};
 use rdkafka::{
     admin::{AdminOptions, ConfigEntry, NewTopic, ResourceSpecifier, TopicReplication},
     error::RDKafkaErrorCode as Code,
     metadata::MetadataTopic,
 };
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 use tokio::time::{Instant, sleep};
-
-/// The problem of a topic whose configuration the login may not read, and its remedy.
-const UNREADABLE: (&str, &str) = (
-    "this login may not read its settings, which could lose messages",
-    "allow `DescribeConfigs` for the topic, or check them yourself and call `.accept_loss(...)`",
-);
 
 /// Returns whether `name` is a valid topic name.
 pub(crate) fn is_name(name: &str) -> bool {
@@ -56,84 +50,83 @@ async fn exists(client: &Client, topic: &str) -> Result<bool, PublishError> {
     Ok(client.metadata(topic).await?.topics().iter().all(|found| found.error().is_none()))
 }
 
-/// Returns a problem for each topic that is missing, or that could lose messages and isn't listed in `lossy`.
-pub(crate) async fn problems(
-    client: &Client,
-    topics: &[String],
-    lossy: &BTreeSet<String>,
-) -> Result<Vec<DestinationProblem>, PublishError> {
-    let mut problems = Vec::new();
-    let mut unread = None;
+/// Returns the risks of topics that are missing or could lose messages.
+pub(crate) async fn risks(client: &Client, topics: &[String]) -> Result<Vec<SetupRisk>, PublishError> {
+    let mut risks = Vec::new();
     for name in topics {
         let metadata = client.metadata(name).await?;
         let topic = metadata.topics().iter().find(|topic| topic.name() == name);
-        let error = topic.map_or(Some(Code::UnknownTopic), |topic| topic.error().map(Code::from));
-        let problem = match error {
+        let risk = |code, problem: &str, fix: &str| SetupRisk::new(code, name, problem, fix);
+        match topic.map_or(Some(Code::UnknownTopic), |topic| topic.error().map(Code::from)) {
             Some(Code::UnknownTopic | Code::UnknownTopicOrPartition) => {
-                Some(("the topic doesn't exist", "create it, or call `.declare()`"))
+                let fix = "create it, or call `.declare()`";
+                risks.push(risk("destination-missing", "the topic doesn't exist", fix).fatal());
             }
-            Some(Code::InvalidTopic) => Some(("it isn't a valid name of a topic", "correct the publication")),
+            Some(Code::InvalidTopic) => {
+                let problem = format!("{name:?} isn't a valid name of a topic");
+                risks.push(risk("destination-unusable", &problem, "correct the publication").fatal());
+            }
             Some(Code::TopicAuthorizationFailed) => return Err(denied(name)),
             Some(code) => {
                 return Err(PublishError::unavailable(format!("can't read topic {name:?}: {code}")));
             }
-            None if lossy.contains(name) => None,
             None => {
                 let replicas =
                     topic.into_iter().flat_map(MetadataTopic::partitions).map(|part| part.replicas().len());
                 let replicas = replicas.min();
                 let config = config(client, name).await?;
-                let risk = loss_risk(metadata.brokers().len(), replicas, &config);
-                // No permission would let a client with tokens read the settings.
-                let has_tokens = client.callbacks.tokens.is_some();
-                unread = unread.or(has_tokens.then_some(name));
-                risk.or((config.is_empty() && !has_tokens).then_some(UNREADABLE))
+                risks.extend(loss_risks(name, metadata.brokers().len(), replicas, &config));
+                let unchecked = |fix| {
+                    risk(
+                        "topic-unchecked",
+                        "the topic's settings can't be read, and could lose messages",
+                        fix,
+                    )
+                };
+                if client.callbacks.tokens.is_some() {
+                    risks.push(
+                        unchecked("no client with tokens can, so check them yourself, and accept this risk")
+                            .warning(),
+                    );
+                } else if config.is_empty() {
+                    risks.push(unchecked("allow `DescribeConfigs` for the topic, or check them yourself"));
+                }
             }
-        };
-        problems.extend(problem.map(|(problem, remedy)| DestinationProblem {
-            destination: name.clone(),
-            problem: problem.to_owned(),
-            remedy: remedy.to_owned(),
-        }));
+        }
     }
-    match unread {
-        Some(name) if problems.is_empty() => Err(PublishError::rejected(format!(
-            "a client with tokens can't read the settings of topic {name:?}; check them yourself, then call `.accept_loss({name:?})`"
-        ))),
-        _ => Ok(problems),
-    }
+    Ok(risks)
 }
 
-/// Returns how a topic with this configuration can lose messages, and the remedy, or `None` if no risk is found.
-fn loss_risk(
+/// Returns each way in which a topic with this configuration can lose messages.
+fn loss_risks(
+    topic: &str,
     brokers: usize,
     replicas: Option<usize>,
     config: &[ConfigEntry],
-) -> Option<(&'static str, &'static str)> {
+) -> Vec<SetupRisk> {
     let is = |name, value| setting(config, name) == Some(value);
+    let mut risks = Vec::new();
+    let mut add = |code, problem: &str, fix: &str| risks.push(SetupRisk::new(code, topic, problem, fix));
     let policies = setting(config, "cleanup.policy").unwrap_or_default();
     if policies.split(',').any(|policy| policy.trim() == "compact") {
-        Some(("the topic keeps only the last event of each key", "set its `cleanup.policy` to `delete`"))
-    } else if brokers < 2 {
-        None // A single broker can't do better.
-    } else if replicas == Some(1) {
-        Some((
-            "the topic is lost with one broker",
-            "give it a replication factor of 3, or call `.accept_loss(...)`",
-        ))
-    } else if is("min.insync.replicas", "1") {
-        Some((
-            "a single broker can confirm a message, and lose it",
-            "set the topic's `min.insync.replicas` to 2, or call `.accept_loss(...)`",
-        ))
-    } else if is("unclean.leader.election.enable", "true") {
-        Some((
-            "a broker that has missed messages can become the leader",
-            "set the topic's `unclean.leader.election.enable` to `false`, or call `.accept_loss(...)`",
-        ))
-    } else {
-        None
+        let fix = "set its `cleanup.policy` to `delete`";
+        add("topic-compacted", "the topic keeps only the last event of each key", fix);
     }
+    if brokers < 2 {
+        return risks; // A single broker can't do better.
+    }
+    if replicas == Some(1) {
+        add("topic-one-replica", "the topic is lost with one broker", "give it a replication factor of 3");
+    }
+    if is("min.insync.replicas", "1") {
+        let fix = "set the topic's `min.insync.replicas` to 2";
+        add("topic-min-insync", "a single broker can confirm a message, and lose it", fix);
+    }
+    if is("unclean.leader.election.enable", "true") {
+        let fix = "set the topic's `unclean.leader.election.enable` to `false`";
+        add("topic-unclean-election", "a broker that has missed messages can become the leader", fix);
+    }
+    risks
 }
 
 fn setting<'a>(config: &'a [ConfigEntry], name: &str) -> Option<&'a str> {

@@ -18,7 +18,8 @@ use async_nats::{
 };
 use connection::Connection;
 use outbox_core::{
-    publish::{DestinationProblem, Order, Outgoing, PUBLISH_TIMEOUT, PublishError, Publisher},
+    SetupRisk,
+    publish::{Order, Outgoing, PUBLISH_TIMEOUT, PublishError, Publisher},
     spi::Cached,
 };
 use std::{collections::BTreeSet, fmt, sync::Arc};
@@ -34,7 +35,6 @@ pub struct Nats {
     options: ConnectOptions,
     origin: tls::Origin,
     declares: bool,
-    lossy: BTreeSet<String>,
     connection: Arc<Cached<Connection, String>>,
 }
 
@@ -82,7 +82,6 @@ impl Nats {
             options,
             origin: tls::Origin::Application,
             declares: false,
-            lossy: BTreeSet::new(),
             connection: Arc::default(),
         })
     }
@@ -93,17 +92,6 @@ impl Nats {
     #[must_use]
     pub fn declare(mut self) -> Self {
         self.declares = true;
-        self
-    }
-
-    /// Accepts a stream that can lose messages, for example because it is kept in memory or drops old messages when it
-    /// is full. Without this, a relay doesn't publish to it, and a consumer reports the messages that it has missed.
-    ///
-    /// It also accepts a stream that the login may not inspect. If the login may not even look up the stream of a subject, one
-    /// call accepts all subjects.
-    #[must_use]
-    pub fn accept_loss(mut self, stream: &str) -> Self {
-        self.lossy.insert(stream.to_owned());
         self
     }
 
@@ -182,17 +170,19 @@ impl Publisher for Nats {
         timeout(PUBLISH_TIMEOUT, self.send(message)).await.unwrap_or_else(timed_out)
     }
 
-    async fn check(&self, destinations: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
+    async fn check(&self, destinations: &[String]) -> Result<Vec<SetupRisk>, PublishError> {
         let connection = self.connection().await?;
-        let mut problems = Vec::new();
+        let (mut risks, mut missing) = (Vec::new(), Vec::new());
         for subject in destinations {
-            match streams::check(&connection, subject, self.declares, &self.lossy).await {
-                Err(PublishError::Rejected(denial)) => problems.push(streams::unchecked(subject, &denial)),
-                found => problems.extend(found?),
+            match streams::check(&connection, subject, self.declares).await {
+                Ok(Some(found)) => risks.extend(found),
+                Ok(None) => missing.push(&**subject),
+                Err(PublishError::Rejected(denial)) => risks.push(streams::unchecked(subject, &denial)),
+                Err(error) => return Err(error),
             }
         }
-        streams::add_remedies(&mut problems);
-        Ok(problems)
+        risks.extend(missing.iter().map(|subject| streams::without_stream(subject, &missing)));
+        Ok(risks)
     }
 
     /// Returns the streams of the subjects, because a stream keeps the order across its subjects.
@@ -212,10 +202,10 @@ impl Publisher for Nats {
         message::is_subject(name)
     }
 
-    /// Returns whether only a publish attempt can confirm the problem `found`. This holds for a missing stream or
+    /// Returns whether only a publish attempt can confirm a risk. This holds for a missing stream or
     /// missing JetStream, because the subject may be mapped to another subject, or imported from another account.
-    fn is_found_by_publishing(&self, found: &DestinationProblem) -> bool {
-        [streams::NO_STREAM, streams::NO_JETSTREAM].contains(&&*found.problem)
+    fn is_found_by_publishing(&self, risk: &SetupRisk) -> bool {
+        risk.code() == streams::MISSING
     }
 }
 

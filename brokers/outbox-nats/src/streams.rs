@@ -6,113 +6,83 @@ use async_nats::jetstream::{
     context::{GetStreamByNameError, GetStreamByNameErrorKind, RequestError, RequestErrorKind},
     stream::{Config, DiscardPolicy, PersistenceMode, RetentionPolicy, StorageType},
 };
-use outbox_core::publish::{DestinationProblem, PublishError};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    error::Error,
-    fmt::Display,
-    time::Duration,
-};
+use outbox_core::{SetupRisk, publish::PublishError};
+use std::{error::Error, fmt::Display, time::Duration};
 use tokio::time::timeout;
 
 /// The timeout for looking up a subject's stream. NATS never replies to a request that the login may not make.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(crate) const NO_JETSTREAM: &str = "the server has no JetStream";
-pub(crate) const NO_STREAM: &str = "no stream stores these messages";
+/// The code of a subject that has no stream.
+pub(crate) const MISSING: &str = "destination-missing";
+const UNUSABLE: &str = "destination-unusable";
 
-/// Sets the remedy of each missing-stream problem to a `nats stream add` command. Subjects with the same first token
-/// share one stream.
-pub(crate) fn add_remedies(problems: &mut [DestinationProblem]) {
-    let mut subjects: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for DestinationProblem { destination, .. } in problems.iter().filter(|found| found.problem == NO_STREAM) {
-        subjects.entry(default_config(destination).name).or_default().push(destination.clone());
-    }
-    for found in problems.iter_mut().filter(|found| found.problem == NO_STREAM) {
-        let name = default_config(&found.destination).name;
-        let subjects = subjects[&name].join(",");
-        found.remedy =
-            format!("run `nats stream add {name} --subjects {subjects}`, or call `.declare()` for tests");
-    }
+/// Returns the risk of a subject that no stream stores. Its fix creates one stream for all `missing` subjects with the same first token.
+pub(crate) fn without_stream(subject: &str, missing: &[&str]) -> SetupRisk {
+    let name = default_config(subject).name;
+    let subjects: Vec<_> = missing.iter().copied().filter(|each| default_config(each).name == name).collect();
+    let subjects = subjects.join(",");
+    let fix = format!("run `nats stream add {name} --subjects {subjects}`, or call `.declare()` for tests");
+    SetupRisk::new(MISSING, subject, "no stream stores these messages", fix).fatal()
 }
 
-/// Checks that a subject has a stream that won't lose messages. Creates a missing stream if `declares` is set.
+/// Returns the risks of a subject's stream, or `None` if it has no stream. Creates a missing stream if `declares` is set.
 ///
 /// # Errors
 ///
-/// If the server doesn't respond, or the login lacks permission.
+/// If the server doesn't respond, or the login may not look up or create the stream.
 pub(crate) async fn check(
     connection: &Connection,
     subject: &str,
     declares: bool,
-    lossy: &BTreeSet<String>,
-) -> Result<Option<DestinationProblem>, PublishError> {
+) -> Result<Option<Vec<SetupRisk>>, PublishError> {
     let context = connection.context();
-    let problem = |problem: String, remedy: &str| {
-        Ok(Some(DestinationProblem { destination: subject.to_owned(), problem, remedy: remedy.to_owned() }))
-    };
+    let fatal =
+        |code, problem: &str, fix: &str| Ok(Some(vec![SetupRisk::new(code, subject, problem, fix).fatal()]));
     if !crate::message::is_subject(subject) {
-        return problem(
-            "it isn't a valid subject".to_owned(),
-            "use names with dots between them, without wildcards",
-        );
+        let problem = format!("{subject:?} isn't a valid subject");
+        return fatal(UNUSABLE, &problem, "use names with dots between them, without wildcards");
     }
     if connection.safe.contains(subject) {
-        return Ok(None);
+        return Ok(Some(Vec::new()));
     }
-    let found = match connection.api_request("STREAM.NAMES", context.stream_by_subject(subject)).await {
-        // The subject's stream is unknown, so it can be any that was accepted.
-        Err(PublishError::Rejected(_)) if !lossy.is_empty() => return Ok(None),
-        found => found?,
-    };
-    let name = match found {
+    let name = match connection.api_request("STREAM.NAMES", context.stream_by_subject(subject)).await? {
         Ok(name) => name,
         Err(error) => match error.kind() {
             GetStreamByNameErrorKind::NotFound if declares => {
-                match connection
-                    .api_request("STREAM.CREATE", context.create_stream(default_config(subject)))
-                    .await?
-                {
-                    Ok(_) => return Ok(None),
-                    Err(error) => {
-                        let name = default_config(subject).name;
-                        let text = format!("the stream {name:?} can't be created for it: {error}");
-                        return problem(text, "add the subject to that stream, or create another one");
-                    }
-                }
+                let create = context.create_stream(default_config(subject));
+                let Err(error) = connection.api_request("STREAM.CREATE", create).await? else {
+                    return Ok(Some(Vec::new()));
+                };
+                let name = default_config(subject).name;
+                let problem = format!("the stream {name:?} can't be created for it: {error}");
+                return fatal(UNUSABLE, &problem, "add the subject to that stream, or create another one");
             }
-            // `add_remedies` fills in the remedy.
-            GetStreamByNameErrorKind::NotFound => return problem(NO_STREAM.to_owned(), ""),
+            GetStreamByNameErrorKind::NotFound => return Ok(None),
             _ if has_no_jetstream(&error) => {
-                let remedy = "start it with `nats-server --jetstream`, and enable JetStream for the account";
-                return problem(NO_JETSTREAM.to_owned(), remedy);
+                let fix = "start it with `nats-server --jetstream`, and enable JetStream for the account";
+                return fatal(MISSING, "the server has no JetStream", fix);
             }
             _ => return Err(PublishError::unavailable(format!("JetStream doesn't answer: {error}"))),
         },
     };
-    if lossy.contains(&name) {
-        return Ok(None);
-    }
-    let stream = connection.api_request(&format!("STREAM.INFO.{name}"), context.get_stream(&name)).await?;
+    let stream = match connection.api_request(&format!("STREAM.INFO.{name}"), context.get_stream(&name)).await
+    {
+        Err(PublishError::Rejected(denial)) => return Ok(Some(vec![unchecked(&name, &denial)])),
+        stream => stream?,
+    };
     let config = stream.map_err(PublishError::unavailable)?.cached_info().config.clone();
-    let loss_risk = loss_risk(&config);
-    if loss_risk.is_none() {
+    let risks = loss_risks(&config);
+    if risks.is_empty() {
         connection.safe.add(config.subjects);
     }
-    Ok(loss_risk.map(|(reason, remedy)| DestinationProblem {
-        destination: subject.to_owned(),
-        problem: format!("its stream {name:?} can lose messages: {reason}"),
-        remedy: format!("{remedy}, or call `.accept_loss({name:?})`"),
-    }))
+    Ok(Some(risks))
 }
 
-/// Returns the problem of a subject whose check the login isn't permitted to make.
-pub(crate) fn unchecked(subject: &str, denial: &impl Display) -> DestinationProblem {
-    DestinationProblem {
-        destination: subject.to_owned(),
-        problem: format!("its stream could lose messages, and can't be checked: {denial}"),
-        remedy: "or check the stream yourself, and call `.accept_loss(STREAM)`".to_owned(),
-    }
+/// Returns the risk of a stream that the login may not inspect. `name` is a subject if the login may not even look up its stream.
+pub(crate) fn unchecked(name: &str, denial: &impl Display) -> SetupRisk {
+    let problem = format!("the stream could lose messages, and can't be checked: {denial}");
+    SetupRisk::new("stream-unchecked", name, problem, "or check the stream yourself, and accept this risk")
 }
 
 /// Returns the name of the stream that stores a subject, or that will be created for it if `declares` is set.
@@ -152,44 +122,48 @@ fn has_no_jetstream(error: &GetStreamByNameError) -> bool {
     false
 }
 
-/// Returns how a stream can lose confirmed messages, and the remedy, or `None` if no risk is found. Expiry by age
-/// doesn't count as loss.
-fn loss_risk(config: &Config) -> Option<(&'static str, &'static str)> {
-    let is_limited = config.max_messages > 0 || config.max_bytes > 0 || config.max_messages_per_subject > 0;
+/// Returns each way in which a stream can lose confirmed messages. Expiry by age doesn't count as loss.
+fn loss_risks(config: &Config) -> Vec<SetupRisk> {
+    let risk = |code, problem: &str, fix: &str| SetupRisk::new(code, &config.name, problem, fix);
+    let mut risks = Vec::from_iter(interest(config));
     if config.no_ack {
-        Some(("it confirms nothing", "set `no_ack` to false"))
-    } else if config.storage == StorageType::Memory {
-        Some(("it is kept in memory", "use file storage"))
-    } else if is_limited && config.discard == DiscardPolicy::Old {
-        Some(("it drops old messages when it is full", "set `discard` to `new`"))
-    } else if config.max_messages_per_subject > 0 && !config.discard_new_per_subject {
-        Some((
-            "`max_msgs_per_subject` drops the old messages of a subject",
-            "set `discard_new_per_subject` to true",
-        ))
-    } else if config.persist_mode == Some(PersistenceMode::Async) {
-        Some(("it confirms messages before it writes them", "create it with the `persist_mode` `default`"))
-    } else if config.retention == RetentionPolicy::Interest {
-        Some(("it drops messages while it has no consumers", "set `retention` to `limits`"))
-    } else {
-        None
+        risks.push(risk(UNUSABLE, "the stream confirms nothing", "set `no_ack` to false").fatal());
     }
+    if config.storage == StorageType::Memory {
+        risks.push(risk(
+            "stream-in-memory",
+            "a restart of the server empties the stream",
+            "use file storage",
+        ));
+    }
+    if (config.max_messages > 0 || config.max_bytes > 0) && config.discard == DiscardPolicy::Old {
+        risks.push(risk("stream-discards-old", "a full stream drops old messages", "set `discard` to `new`"));
+    }
+    // The server allows `discard_new_per_subject` only with `discard: new`.
+    if config.max_messages_per_subject > 0 && !config.discard_new_per_subject {
+        let fix = "set `discard` to `new`, and `discard_new_per_subject` to true";
+        risks.push(risk("stream-subject-limit", "`max_msgs_per_subject` drops old messages", fix));
+    }
+    if config.persist_mode == Some(PersistenceMode::Async) {
+        let fix = "create it with the `persist_mode` `default`";
+        risks.push(risk("stream-async", "the stream confirms messages before it writes them", fix));
+    }
+    risks
 }
 
-/// Returns the reason why a subscription can't read a stream, with the remedy, or `None` if it can.
-pub(crate) fn unreadable(config: &Config, accepts_loss: bool) -> Option<String> {
-    let name = &config.name;
-    let remedy = "subscribe to a stream with the `retention` `limits`";
-    match config.retention {
-        RetentionPolicy::WorkQueue => Some(format!(
-            "stream {name:?} has the `retention` `workqueue`, which a subscription can't read in order; {remedy}"
-        )),
-        RetentionPolicy::Interest if !accepts_loss => Some(format!(
-            "stream {name:?} has the `retention` `interest`, so it drops messages while this service is away; {remedy}, \
-             or call `.accept_loss({name:?})`"
-        )),
-        _ => None,
+fn interest(config: &Config) -> Option<SetupRisk> {
+    let problem = "the stream drops messages while no consumer is connected";
+    let risk = || SetupRisk::new("stream-interest", &config.name, problem, "set its `retention` to `limits`");
+    (config.retention == RetentionPolicy::Interest).then(risk)
+}
+
+/// Returns the risk of a subscription to a stream.
+pub(crate) fn risk_of_reading(config: &Config) -> Option<SetupRisk> {
+    if config.retention != RetentionPolicy::WorkQueue {
+        return interest(config);
     }
+    let problem = "a subscription can't read a stream with the `retention` `workqueue` in order";
+    Some(SetupRisk::new(UNUSABLE, &config.name, problem, "use the `retention` `limits`").fatal())
 }
 
 /// Returns the configuration with which a missing stream for `subject` is created. The stream stores all subjects with

@@ -8,7 +8,7 @@ use crate::{
     connection::Connection,
     cursor::{Cursor, nanoseconds},
     stored::{self, StreamMessage},
-    streams::{default_config, unreadable},
+    streams::{default_config, risk_of_reading},
 };
 use async_nats::{
     datetime,
@@ -20,7 +20,9 @@ use async_nats::{
     },
 };
 use futures_util::{FutureExt, StreamExt};
-use outbox_core::consume::{BATCH_BYTES, Jump, Position, Positions, Received, Source, SourceError};
+use outbox_core::consume::{
+    AcceptedRisks, BATCH_BYTES, Jump, Position, Positions, Received, Source, SourceError,
+};
 use std::{
     collections::{BTreeSet, VecDeque},
     fmt,
@@ -47,6 +49,7 @@ pub struct Subscription {
     name: String,
     former_name: Option<String>,
     stream: String,
+    accepted: AcceptedRisks,
     open: Option<Box<Open>>,
     /// The number of receive failures since the last received message.
     failures: u32,
@@ -93,6 +96,7 @@ impl Subscription {
             name: name.to_owned(),
             former_name: None,
             stream: stream.to_owned(),
+            accepted: AcceptedRisks::default(),
             open: None,
             failures: 0,
         }
@@ -110,10 +114,6 @@ impl Subscription {
         self.open.as_deref_mut().ok_or_else(|| SourceError::unavailable("not connected"))
     }
 
-    fn accepts_loss(&self) -> bool {
-        self.nats.lossy.contains(&self.stream)
-    }
-
     /// Finds or creates the stream, and rejects one that would lose messages.
     async fn find(&self, connection: &Connection) -> Result<Stream, SourceError> {
         if self.nats.declares {
@@ -127,8 +127,8 @@ impl Subscription {
             })?;
         }
         let stream = find(connection, &self.stream).await?;
-        let problem = unreadable(&stream.cached_info().config, self.accepts_loss());
-        problem.map_or(Ok(stream), |problem| Err(SourceError::rejected(problem)))
+        let risk = risk_of_reading(&stream.cached_info().config);
+        self.accepted.judge(risk.iter()).map(|()| stream).map_err(SourceError::rejected)
     }
 }
 
@@ -255,6 +255,10 @@ impl Source for Subscription {
         Ok(partitions)
     }
 
+    fn set_accepted_risks(&mut self, accepted: AcceptedRisks) {
+        self.accepted = accepted;
+    }
+
     async fn connect(&mut self, positions: &Positions) -> Result<(), SourceError> {
         let is_replaced = self.open.as_ref().is_some_and(|open| open.start == Start::Replaced);
         self.disconnect().await;
@@ -298,8 +302,7 @@ impl Source for Subscription {
     }
 
     fn take_jumps(&mut self) -> Vec<Jump> {
-        let jumps = self.open.as_mut().map(|open| std::mem::take(&mut open.cursor.jumps));
-        if self.accepts_loss() { Vec::new() } else { jumps.unwrap_or_default() }
+        self.open.as_mut().map_or_default(|open| std::mem::take(&mut open.cursor.jumps))
     }
 
     /// Does nothing, because the position in the consumer's database replaces acknowledgements.

@@ -10,14 +10,14 @@ use lapin::{
     protocol::AMQPSoftError,
     types::{FieldTable, ShortString},
 };
-use outbox_core::publish::{DestinationProblem, PublishError};
+use outbox_core::{SetupRisk, publish::PublishError};
 
-/// Checks an exchange and returns its problem, if any. Creates a missing exchange if `declares` is set.
-pub(crate) async fn problem(
+/// Checks an exchange and returns its risk, if any. Creates a missing exchange if `declares` is set.
+pub(crate) async fn risk(
     connection: &Connection,
     exchange: &str,
     declares: bool,
-) -> Result<Option<DestinationProblem>, PublishError> {
+) -> Result<Option<SetupRisk>, PublishError> {
     // The default exchange always exists, and can't be declared.
     if exchange.is_empty() {
         return Ok(None);
@@ -26,23 +26,25 @@ pub(crate) async fn problem(
     let channel = connection.new_channel().await?;
     let result = if declares { create(&channel, name).await } else { check_exists(&channel, name).await };
     let Err(error) = result else { return Ok(None) };
-    let (problem, remedy) = match soft_error(&error) {
+    let fatal =
+        |code, problem: &str, fix: &str| Ok(Some(SetupRisk::new(code, exchange, problem, fix).fatal()));
+    match soft_error(&error) {
         Some(AMQPSoftError::NOTFOUND) => {
-            ("the exchange doesn't exist".to_owned(), "create it, or call `.declare()`")
+            fatal("destination-missing", "the exchange doesn't exist", "create it, or call `.declare()`")
         }
-        Some(AMQPSoftError::PRECONDITIONFAILED) => (
-            format!("it exists with other arguments than `.declare()` uses ({error})"),
-            "remove `.declare()`, or delete the existing one",
-        ),
+        Some(AMQPSoftError::PRECONDITIONFAILED) => {
+            let problem =
+                format!("the exchange exists with other arguments than `.declare()` uses ({error})");
+            fatal("destination-unusable", &problem, "remove `.declare()`, or delete the existing one")
+        }
         // Newer servers require a permission even for a passive declaration.
-        Some(AMQPSoftError::ACCESSREFUSED) if !declares => return Err(PublishError::rejected(error)),
-        Some(AMQPSoftError::ACCESSREFUSED) => (
-            error.to_string(),
-            "give the user the permission, or remove `.declare()` and create the exchange yourself",
-        ),
-        _ => return Err(PublishError::unavailable(error)),
-    };
-    Ok(Some(DestinationProblem { destination: exchange.to_owned(), problem, remedy: remedy.to_owned() }))
+        Some(AMQPSoftError::ACCESSREFUSED) if !declares => Err(PublishError::rejected(error)),
+        Some(AMQPSoftError::ACCESSREFUSED) => {
+            let fix = "give the user the permission, or remove `.declare()` and create the exchange yourself";
+            fatal("destination-unusable", &error.to_string(), fix)
+        }
+        _ => Err(PublishError::unavailable(error)),
+    }
 }
 
 async fn check_exists(channel: &Channel, exchange: ShortString) -> Result<(), lapin::Error> {

@@ -16,7 +16,10 @@ use connection::{Connection, Route, exceeded_size_limit, soft_error};
 use lapin::{
     Confirmation, ErrorKind, options::BasicPublishOptions, protocol::AMQPSoftError, types::ShortString,
 };
-use outbox_core::publish::{DestinationProblem, Outgoing, PUBLISH_TIMEOUT, PublishError, Publisher};
+use outbox_core::{
+    SetupRisk,
+    publish::{Outgoing, PUBLISH_TIMEOUT, PublishError, Publisher},
+};
 use servers::Servers;
 use std::{sync::Arc, time::Duration};
 
@@ -129,12 +132,12 @@ impl Publisher for RabbitMq {
         published.unwrap_or_else(|_| Err(PublishError::unavailable("the server doesn't confirm messages")))
     }
 
-    async fn check(&self, destinations: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
-        let mut problems = Vec::new();
+    async fn check(&self, destinations: &[String]) -> Result<Vec<SetupRisk>, PublishError> {
+        let mut risks = Vec::new();
         for exchange in destinations {
-            problems.extend(exchanges::problem(&self.connection, exchange, self.declares).await?);
+            risks.extend(exchanges::risk(&self.connection, exchange, self.declares).await?);
         }
-        Ok(problems)
+        Ok(risks)
     }
 }
 

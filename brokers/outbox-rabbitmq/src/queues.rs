@@ -1,4 +1,4 @@
-//! Declares queues, and finds those that lose messages.
+//! Declares queues, and discovers their settings.
 
 use crate::link::{Link, LinkError};
 use amq_protocol::{
@@ -8,42 +8,16 @@ use amq_protocol::{
     },
     types::{AMQPValue, FieldTable, ShortString},
 };
+use std::collections::BTreeMap;
 
 pub(crate) const ACCESS_REFUSED: u16 = 403;
 pub(crate) const NOT_FOUND: u16 = 404;
 pub(crate) const RESOURCE_LOCKED: u16 = 405;
 pub(crate) const PRECONDITION_FAILED: u16 = 406;
 
-/// The lowest `x-delivery-limit` that is accepted. Each restart or reconnection of a consumer that can't store uses one delivery, so
-/// this outlasts a day with one every ten seconds.
-const MIN_DELIVERY_LIMIT: i64 = 10_000;
-
-const DEFAULT_LIMIT: (&str, &str) = (
-    "it has no `x-delivery-limit`, so RabbitMQ deletes a message that this service fails to store in 20 redeliveries. Policies are \
-     invisible to a consumer, so accept the queue if one sets a high `delivery-limit` or a `dead-letter-exchange`",
-    "otherwise create it with a limit of 2147483647 or with an `x-dead-letter-exchange`",
-);
-
-/// Of an argument and a policy, the lower limit applies.
-const LOW_LIMIT: (&str, &str) = (
-    "its `x-delivery-limit` deletes messages that this service repeatedly fails to store, and no policy can raise it. Policies are \
-     invisible to a consumer, so accept the queue if one sets a `dead-letter-exchange`",
-    "otherwise create it with a limit of 2147483647 or with an `x-dead-letter-exchange`",
-);
-
-pub(crate) const UNKNOWN: (&str, &str) = (
-    "its settings can't be read, and since RabbitMQ 4 a quorum queue deletes a message after 20 redeliveries by default",
-    "give the login the permission to configure the queue, shorten a very long name, or check its arguments and policies yourself",
-);
-
 /// The maximum number of declarations that are tried to discover a queue's settings. It exceeds the number of arguments
 /// that a queue can have.
 const MAX_GUESSES: usize = 30;
-
-pub(crate) const STREAM: (&str, &str) = (
-    "its `x-queue-type` is `stream`, so it skips what arrives while this service is away",
-    "bind a quorum queue instead",
-);
 
 pub(crate) async fn declare(link: &mut Link, request: Declare) -> Result<DeclareOk, LinkError> {
     match link.call(Class::Queue(Method::Declare(request))).await? {
@@ -130,43 +104,15 @@ fn correct(guess: &mut Declare, refusal: &str) -> Option<()> {
     Some(())
 }
 
-/// Whether the server limits the deliveries of a quorum queue that has no `x-delivery-limit`.
-pub(crate) fn has_default_limit(link: &Link) -> bool {
-    link.version.is_none_or(|major| major >= 4)
-}
-
-/// Returns how a queue can silently lose messages, and the remedy, or `None` if no risk is found.
-pub(crate) fn loss_risk(queue: &Declare, has_default_limit: bool) -> Option<(&'static str, &'static str)> {
-    let has = |name: &str| queue.arguments.contains_key(name);
-    let is = |name: &str, value: &str| {
-        queue.arguments.inner().get(name) == Some(&AMQPValue::LongString(value.into()))
+/// Returns the settings that [`settings`] has discovered as text.
+pub(crate) fn as_text(queue: &Declare) -> BTreeMap<String, String> {
+    let text = |value: &AMQPValue| match value {
+        AMQPValue::LongString(text) => text.to_string(),
+        AMQPValue::LongLongInt(number) => number.to_string(),
+        AMQPValue::LongInt(number) => number.to_string(),
+        _ => String::new(),
     };
-    // A quorum queue treats `reject-publish-dlx` like `drop-head`.
-    let rejects = is("x-overflow", "reject-publish")
-        || (is("x-overflow", "reject-publish-dlx") && !is("x-queue-type", "quorum"));
-    let limit_risk = match queue.arguments.inner().get("x-delivery-limit") {
-        // A negative limit means none.
-        Some(limit) => matches!(limit, AMQPValue::LongLongInt(0..MIN_DELIVERY_LIMIT)).then_some(LOW_LIMIT),
-        None => (has_default_limit && is("x-queue-type", "quorum")).then_some(DEFAULT_LIMIT),
-    };
-    if is("x-queue-type", "stream") {
-        Some(STREAM)
-    } else if queue.auto_delete {
-        Some(("`auto_delete` deletes it when this service stops", "create it without `auto_delete`"))
-    } else if !queue.durable {
-        Some(("it isn't `durable`, so a restart of the server deletes it", "create it as a durable queue"))
-    } else if has("x-expires") {
-        Some(("`x-expires` deletes it while this service is away", "create it without `x-expires`"))
-    } else if has("x-dead-letter-exchange") {
-        None
-    } else if (has("x-max-length") || has("x-max-length-bytes")) && !rejects {
-        Some((
-            "it drops old messages at its `x-max-length` or `x-max-length-bytes`",
-            "set `x-overflow` to `reject-publish`",
-        ))
-    } else if has("x-message-ttl") {
-        Some(("`x-message-ttl` deletes messages that wait", "give it an `x-dead-letter-exchange`"))
-    } else {
-        limit_risk
-    }
+    let arguments = queue.arguments.inner().iter().map(|(name, value)| (name.to_string(), text(value)));
+    let flags = [("durable", queue.durable), ("auto_delete", queue.auto_delete)];
+    arguments.chain(flags.map(|(name, flag)| (name.to_owned(), flag.to_string()))).collect()
 }

@@ -19,7 +19,11 @@ use amq_protocol::{
     types::{AMQPValue, ShortString},
 };
 use futures_util::FutureExt;
-use outbox_core::consume::{BATCH_BYTES, Positions, Received, Source, SourceError};
+use outbox_core::{
+    SetupRisk,
+    consume::{AcceptedRisks, BATCH_BYTES, Positions, Received, Source, SourceError},
+    spi::rabbitmq_queue_risks,
+};
 use std::fmt;
 use tokio::task::coop::unconstrained;
 
@@ -37,7 +41,7 @@ pub struct Subscription {
     prefetch: u16,
     /// The exchange to which the queue is bound, if this consumer creates it.
     exchange: Option<String>,
-    accepts_loss: bool,
+    accepted: AcceptedRisks,
     /// The queue's settings as last discovered. Discovery redeclares the queue until the settings match, and starts
     /// from these settings on the next connection.
     settings: Option<Declare>,
@@ -81,20 +85,12 @@ impl Subscription {
             queue: queue.to_owned(),
             prefetch: DEFAULT_PREFETCH,
             exchange: None,
-            accepts_loss: false,
+            accepted: AcceptedRisks::default(),
             settings: None,
             standbys: 0,
             control_link: None,
             open: None,
         }
-    }
-
-    /// Accepts a queue that can lose messages, for example because it isn't durable or drops old messages when it is full.
-    /// Without this, the consumer doesn't start.
-    #[must_use]
-    pub fn accept_loss(mut self) -> Self {
-        self.accepts_loss = true;
-        self
     }
 
     /// Creates a missing queue when the consumer starts, and the exchange too. From then on, the queue gets all events of
@@ -135,7 +131,7 @@ impl Subscription {
     }
 
     /// Locks out other instances by declaring the exclusive queue `{queue}.receiver`, and starts consuming. Fails if
-    /// the subscribed queue can lose messages, unless that loss is accepted.
+    /// the subscribed queue can lose messages, unless each of its risks is accepted.
     async fn start(&mut self, link: &mut Link) -> Result<(), SourceError> {
         let queue = short_string("queue", &self.queue)?;
         // A new instance must fail its start while the old one is still receiving. One on standby has passed that check, and
@@ -156,42 +152,39 @@ impl Subscription {
     }
 
     async fn refuse_loss(&mut self, link: &mut Link, queue: &ShortString) -> Result<(), SourceError> {
-        if !self.accepts_loss
-            && let Some((problem, remedy)) = self.loss_risk(link, queue).await?
-        {
-            return Err(SourceError::rejected(format!(
-                "queue {:?} can lose messages: {problem}; {remedy}, or call `.accept_loss()` on the subscription",
-                self.queue
-            )));
-        }
-        Ok(())
+        let risks = self.risks(link, queue).await?;
+        self.accepted.judge(risks.iter()).map_err(SourceError::rejected)
     }
 
-    async fn loss_risk(
-        &mut self,
-        link: &mut Link,
-        queue: &ShortString,
-    ) -> Result<Option<(&'static str, &'static str)>, LinkError> {
+    async fn risks(&mut self, link: &mut Link, queue: &ShortString) -> Result<Vec<SetupRisk>, LinkError> {
+        let is_version_3 = link.version.is_some_and(|major| major < 4);
         let guess = self.settings.take().unwrap_or_else(|| queues::recommended(queue));
         self.settings = queues::settings(link, guess).await?;
         if let Some(settings) = &self.settings {
-            return Ok(queues::loss_risk(settings, queues::has_default_limit(link)));
+            return Ok(rabbitmq_queue_risks(&self.queue, &queues::as_text(settings), is_version_3));
         }
-        if queues::has_default_limit(link) {
-            return Ok(Some(queues::UNKNOWN));
+        let problem = "the queue's settings can't be read, and could lose messages";
+        let fix = "give the login the permission to configure the queue, shorten a very long name, or check its arguments and \
+                   policies yourself";
+        let unchecked = SetupRisk::new("queue-unchecked", &self.queue, problem, fix);
+        // Only since RabbitMQ 4 does a queue with default settings lose messages.
+        if is_version_3 && !self.accepted.contains(&unchecked) {
+            tracing::warn!(code = unchecked.code(), "{unchecked}");
         }
-        tracing::warn!(
-            queue = self.queue,
-            "the settings of the queue can't be read; check that it loses no messages"
-        );
-        // Only a stream accepts this argument.
-        let mut request = Consume { queue: queue.clone(), ..Consume::default() };
-        request.arguments.insert("x-stream-offset".into(), AMQPValue::LongString("next".into()));
-        match consume(link, 1, request).await {
-            Ok(()) => Ok(Some(queues::STREAM)),
-            Err(LinkError::Refused(PRECONDITION_FAILED, _)) => Ok(None),
-            Err(error) => Err(error),
+        let mut risks = Vec::from_iter((!is_version_3).then_some(unchecked));
+        let stream = [("x-queue-type".to_owned(), "stream".to_owned())].into();
+        let of_stream = rabbitmq_queue_risks(&self.queue, &stream, is_version_3);
+        // Only a stream accepts this argument. It then delivers on this link, so the request is made only if a stream is refused.
+        if self.accepted.judge(of_stream.iter()).is_err() {
+            let mut request = Consume { queue: queue.clone(), ..Consume::default() };
+            request.arguments.insert("x-stream-offset".into(), AMQPValue::LongString("next".into()));
+            match consume(link, 1, request).await {
+                Ok(()) => risks.extend(of_stream),
+                Err(LinkError::Refused(PRECONDITION_FAILED, _)) => {}
+                Err(error) => return Err(error),
+            }
         }
+        Ok(risks)
     }
 }
 
@@ -203,6 +196,10 @@ async fn consume(link: &mut Link, prefetch_count: u16, request: Consume) -> Resu
 impl Source for Subscription {
     fn name(&self) -> &str {
         &self.queue
+    }
+
+    fn set_accepted_risks(&mut self, accepted: AcceptedRisks) {
+        self.accepted = accepted;
     }
 
     async fn connect(&mut self, _: &Positions) -> Result<(), SourceError> {

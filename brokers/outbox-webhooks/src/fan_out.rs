@@ -4,8 +4,9 @@
 use crate::{Endpoints, lookups::Lookups, request};
 use futures_util::future::join_all;
 use outbox_core::{
+    SetupRisk,
     consume::{InboundStore, LocalPublisher},
-    publish::{DestinationProblem, Outgoing, PublishError, Publisher},
+    publish::{Outgoing, PublishError, Publisher},
 };
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -48,7 +49,7 @@ impl<S: InboundStore + Clone, E: Endpoints> Publisher for FanOut<S, E> {
         Ok(())
     }
 
-    async fn check(&self, _: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
+    async fn check(&self, _: &[String]) -> Result<Vec<SetupRisk>, PublishError> {
         Ok(Vec::new())
     }
 

@@ -300,10 +300,12 @@ impl<C: Source, S: InboundStore + Clone> Consumer<C, S> {
 
     /// Returns the relay, with the handlers for unreadable and missed messages, and the receiver that feeds it.
     fn into_parts(self) -> (Relay<S>, Receiver<C, S>) {
-        let Self { source, relay, reader, build, max_unfinished, max_message_bytes, mut admission } = self;
+        let Self { mut source, relay, reader, build, max_unfinished, max_message_bytes, mut admission } =
+            self;
         let subscription = source.name().to_owned();
         let accepted = relay.router().accepted().clone();
         let reader = refusing_repeats(reader, &subscription, &accepted);
+        source.set_accepted_risks(accepted.clone());
         let store = relay.store().clone();
         if relay.retention().deletes_immediately() {
             store.keep_records();

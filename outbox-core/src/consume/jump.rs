@@ -8,6 +8,7 @@ use crate::{
     event::{EventName, MISSED_MESSAGES, MessageId, REWOUND_PARTITION},
     handler::{Call, ErasedHandler, HandlerError},
     raise::Envelope,
+    risk::SetupRisk,
     router::Router,
 };
 use chrono::{DateTime, SubsecRound, Utc};
@@ -45,6 +46,21 @@ impl Jump {
         let event = if self.missed > 0 { Self::MISSED } else { Self::REWOUND };
         report(MessageId::new(), event, self, subscription)
     }
+
+    /// Returns the risk whose acceptance ends reports like this one. Its subject is the partition's name up to the last slash.
+    pub(super) fn risk(&self) -> SetupRisk {
+        let topic = self.partition.rsplit_once('/').map_or(&*self.partition, |(topic, _)| topic);
+        if self.missed > 0 {
+            missed_messages(topic)
+        } else {
+            SetupRisk::new("rewound-partition", topic, "", "")
+        }
+    }
+}
+
+/// Returns the risk whose acceptance ends the reports of missed messages. It has no text, because only a report shows it.
+pub(super) fn missed_messages(subject: &str) -> SetupRisk {
+    SetupRisk::new("missed-messages", subject, "", "")
 }
 
 fn report(id: MessageId, event: EventName, payload: &impl Serialize, subscription: &str) -> Envelope {
@@ -122,10 +138,13 @@ pub(super) fn with_handlers(router: Router) -> Router {
     let fail = || -> Box<ErasedHandler> {
         Box::new(|call: &Call| {
             let payload = call.context().payload();
-            let text = serde_json::from_str::<Jump>(payload)
-                .map(|jump| jump.to_string())
-                .or_else(|_| serde_json::from_str::<Expiry>(payload).map(|expiry| expiry.to_string()))
-                .unwrap_or_else(|_| "its row isn't a report".to_owned());
+            let queue = call.context().header("subscription").unwrap_or_default();
+            let expired = |expiry: Expiry| (expiry.to_string(), missed_messages(queue));
+            let jumped = serde_json::from_str::<Jump>(payload).map(|jump| (jump.to_string(), jump.risk()));
+            let text = jumped.or_else(|_| serde_json::from_str(payload).map(expired)).map_or_else(
+                |_| "its row isn't a report".to_owned(),
+                |(text, risk)| format!("{text}; if it is expected, accept the risk `{}`", risk.id()),
+            );
             Err(HandlerError::terminal(FormatError::new(format!("{text}. Then skip this dead letter"))))
         })
     };

@@ -2,8 +2,9 @@
 
 use super::{PositionChange, Received, local_filter::Filter, store::InboundStore};
 use crate::{
-    publish::{DestinationProblem, Order, Outgoing, PublishError, Publisher},
+    publish::{Order, Outgoing, PublishError, Publisher},
     raise::Envelope,
+    risk::SetupRisk,
     store::RAISED_AGGREGATE_HEADER,
     wake::wake_relays_of,
 };
@@ -108,7 +109,7 @@ impl<S: InboundStore + Clone> Publisher for LocalPublisher<S> {
         result.map_err(PublishError::unavailable)
     }
 
-    async fn check(&self, _: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
+    async fn check(&self, _: &[String]) -> Result<Vec<SetupRisk>, PublishError> {
         self.store.check().await.map(|()| Vec::new()).map_err(PublishError::rejected)
     }
 

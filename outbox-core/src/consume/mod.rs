@@ -21,6 +21,7 @@ mod text;
 mod unhandled;
 mod unreadable;
 
+pub use crate::risk::AcceptedRisks;
 pub use consumer::{Consumer, ConsumerError};
 pub use format::FormatError;
 pub use identity::{KnownEvents, Records};
@@ -128,6 +129,10 @@ pub trait Source: Send + 'static {
     /// Sets the random id of the consumer's tables, before each [`connect`](Self::connect). It is called only if the
     /// [broker keeps the offsets](Self::broker_keeps_offsets), so that the source can detect an instance with other tables.
     fn set_database(&mut self, _id: u64) {}
+
+    /// Sets the risks that the consumer's router accepts, before the first [`connect`](Self::connect). A source whose queue or stream
+    /// can lose messages [judges](AcceptedRisks::judge) its risks in `connect`, and passes the error to [`SourceError::rejected`].
+    fn set_accepted_risks(&mut self, _accepted: AcceptedRisks) {}
 
     /// Connects, and continues after the last acknowledged message, or at the stored positions. Messages that
     /// are received again are ignored.

@@ -303,6 +303,9 @@ impl<C: Source, S: InboundStore + Clone> Receiver<C, S> {
         jumps: &[Jump],
     ) -> Result<(), ReceiveEnd> {
         for jump in jumps {
+            if self.accepted.contains(&jump.risk()) {
+                continue;
+            }
             let report = [jump.envelope(self.source.name())];
             // If another instance has moved the positions, it has received what this one has missed.
             let mut unmoved = self.positions.clone();

@@ -4,8 +4,13 @@
 //! for each message, and an operator can change their settings at any time.
 
 use super::{PublishError, Publisher};
+use crate::risk::AcceptedRisks;
 use parking_lot::Mutex;
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{
+    collections::HashMap,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 use tokio::time::{Instant, timeout};
 
 /// The timeout for checking destinations on the broker.
@@ -17,8 +22,8 @@ const MAX_DESTINATIONS: usize = 10_000;
 
 enum CheckOutcome {
     Safe,
-    /// The login isn't permitted to check the destination, so messages are sent unchecked.
-    Unknown,
+    /// The check has logged a warning, or the login isn't permitted to make it. Messages are sent.
+    Warned,
     /// The check didn't find the destination, but it may exist. Messages are sent, because publishing fails
     /// if it is really missing.
     NotVisible,
@@ -31,7 +36,11 @@ enum CheckOutcome {
 type LastCheck = tokio::sync::Mutex<Option<(Instant, CheckOutcome)>>;
 
 #[derive(Default)]
-pub(super) struct Checks(Mutex<HashMap<String, Arc<LastCheck>>>);
+pub(super) struct Checks {
+    last: Mutex<HashMap<String, Arc<LastCheck>>>,
+    /// Set when the router is built.
+    pub(super) accepted: OnceLock<Arc<AcceptedRisks>>,
+}
 
 impl Checks {
     /// Checks that messages can be sent to the destination, using a cached result if it is recent.
@@ -47,14 +56,15 @@ impl Checks {
         let last = self.last(destination);
         let mut last = last.lock().await;
         let is_current = |(at, outcome): &(Instant, CheckOutcome)| match outcome {
-            CheckOutcome::Safe | CheckOutcome::Unknown => at.elapsed() < CHECK_TTL,
+            CheckOutcome::Safe | CheckOutcome::Warned => at.elapsed() < CHECK_TTL,
             CheckOutcome::NotVisible | CheckOutcome::Unsafe(_) | CheckOutcome::NoAnswer(_) => {
                 *at > requested_at
             }
         };
         if !last.as_ref().is_some_and(is_current) {
-            let is_logged = matches!(*last, Some((_, CheckOutcome::Unknown)));
-            let outcome = check(publisher, destination, is_logged).await;
+            let is_logged = matches!(*last, Some((_, CheckOutcome::Warned)));
+            let outcome =
+                check(publisher, destination, self.accepted.get_or_init(Arc::default), is_logged).await;
             *last = Some((Instant::now(), outcome));
         }
         match &*last {
@@ -65,7 +75,7 @@ impl Checks {
     }
 
     fn last(&self, destination: &str) -> Arc<LastCheck> {
-        let mut all = self.0.lock();
+        let mut all = self.last.lock();
         if let Some(last) = all.get(destination) {
             return last.clone();
         }
@@ -76,18 +86,34 @@ impl Checks {
     }
 }
 
-async fn check(publisher: &impl Publisher, destination: &str, is_logged: bool) -> CheckOutcome {
+async fn check(
+    publisher: &impl Publisher,
+    destination: &str,
+    accepted: &AcceptedRisks,
+    is_logged: bool,
+) -> CheckOutcome {
     match timeout(CHECK_TIMEOUT, publisher.check(&[destination.to_owned()])).await {
-        Ok(Ok(problems)) => match problems.first() {
-            None => CheckOutcome::Safe,
-            Some(problem) if publisher.is_found_by_publishing(problem) => CheckOutcome::NotVisible,
-            Some(problem) => CheckOutcome::Unsafe(problem.to_string()),
-        },
+        Ok(Ok(mut risks)) => {
+            risks.retain(|risk| !accepted.contains(risk));
+            match accepted.judge(risks.iter()) {
+                Ok(()) if risks.is_empty() => CheckOutcome::Safe,
+                Ok(()) => {
+                    for risk in risks.iter().filter(|_| !is_logged) {
+                        tracing::warn!(destination, code = risk.code(), "{risk}");
+                    }
+                    CheckOutcome::Warned
+                }
+                Err(_) if risks.iter().all(|risk| publisher.is_found_by_publishing(risk)) => {
+                    CheckOutcome::NotVisible
+                }
+                Err(refusal) => CheckOutcome::Unsafe(refusal.to_string()),
+            }
+        }
         Ok(Err(PublishError::Rejected(error))) => {
             if !is_logged {
                 tracing::warn!(destination, %error, "messages are published without a check of their destination");
             }
-            CheckOutcome::Unknown
+            CheckOutcome::Warned
         }
         Ok(Err(PublishError::NoDestination(error))) => CheckOutcome::Unsafe(error.to_string()),
         Ok(Err(PublishError::Unavailable(error))) => CheckOutcome::NoAnswer(error.to_string()),

@@ -10,6 +10,7 @@ mod descriptor;
 pub(crate) mod dial;
 mod message;
 mod publication;
+pub(crate) mod rabbitmq;
 #[cfg(feature = "tls")]
 pub(crate) mod tls;
 
@@ -20,6 +21,7 @@ pub use message::{HEADERS_ATTRIBUTE, Outgoing, PACKED_HEADERS};
 pub(crate) use publication::AnyPublication;
 pub use publication::Publication;
 
+use crate::risk::SetupRisk;
 use std::{collections::BTreeSet, error::Error, fmt, future::Future, sync::Arc, time::Duration};
 
 /// The timeout for publishing a message. A publisher must return within this time, and must not send the
@@ -39,13 +41,14 @@ pub const PUBLISH_TIMEOUT: Duration = Duration::from_secs(20);
 /// This publisher stores each message as a file, in a directory for each destination:
 ///
 /// ```
-/// # use outbox_core as outbox_seaorm;
+/// # mod outbox_seaorm { pub use outbox_core::*; pub mod errors { pub use outbox_core::SetupRisk; } }
 /// # #[derive(Debug, serde::Serialize, serde::Deserialize, schemars::JsonSchema, outbox_seaorm::OutboxEvent)]
 /// # #[outbox(name = "docs-publisher.order-placed", version = 1, ordering = none)]
 /// # struct OrderPlaced { order_id: i32 }
 /// use outbox_seaorm::{
 ///     Router,
-///     publish::{DestinationProblem, Outgoing, Publication, PublishError, Publisher},
+///     errors::SetupRisk,
+///     publish::{Outgoing, Publication, PublishError, Publisher},
 /// };
 /// use std::{fs, io, io::Write, path::{Path, PathBuf}};
 ///
@@ -74,7 +77,7 @@ pub const PUBLISH_TIMEOUT: Duration = Duration::from_secs(20);
 ///         })
 ///     }
 ///
-///     async fn check(&self, _destinations: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
+///     async fn check(&self, _destinations: &[String]) -> Result<Vec<SetupRisk>, PublishError> {
 ///         Ok(Vec::new()) // a missing directory loses nothing, because `publish` fails
 ///     }
 ///
@@ -116,17 +119,20 @@ pub trait Publisher: Send + Sync + 'static {
 
     /// Checks for destinations that are missing or could lose messages. A relay calls it when it starts,
     /// before the first message to a destination, and every ten seconds while it publishes there. Messages
-    /// wait while there is a problem.
+    /// wait while there is a risk that the router doesn't [accept](crate::RouterBuilder::accept_risk).
+    ///
+    /// Return all risks of a destination, each kind with its own code, so that an accepted risk hides no other. The subject is
+    /// the topic, stream, queue or bus. Make the risk of a missing destination [fatal](SetupRisk::fatal).
     ///
     /// # Errors
     ///
     /// The broker can't be queried. The relay then logs a warning and starts, and messages wait for a
     /// successful check. After [`PublishError::Rejected`], messages are published without the check. So if the login
-    /// lacks the permission for it, return that error only if no confirmed message can be lost, and otherwise a problem.
+    /// lacks the permission for it, return that error only if no confirmed message can be lost, and otherwise a risk.
     fn check(
         &self,
         destinations: &[String],
-    ) -> impl Future<Output = Result<Vec<DestinationProblem>, PublishError>> + Send;
+    ) -> impl Future<Output = Result<Vec<SetupRisk>, PublishError>> + Send;
 
     /// Returns the order in which consumers get the messages of one key that go to these destinations. A start fails unless they
     /// stay in order. The list is empty if destinations are chosen for each message. Default: each destination has its own order.
@@ -145,9 +151,9 @@ pub trait Publisher: Send + Sync + 'static {
         true
     }
 
-    /// Whether [`publish`](Self::publish) would fail if the destination really had this problem. If so, the relay sends
-    /// messages despite the problem, because the broker can have a route that [`check`](Self::check) can't see.
-    fn is_found_by_publishing(&self, _problem: &DestinationProblem) -> bool {
+    /// Whether [`publish`](Self::publish) would fail if the destination really had this risk. If so, the relay sends
+    /// messages despite the risk, because the broker can have a route that [`check`](Self::check) can't see.
+    fn is_found_by_publishing(&self, _risk: &SetupRisk) -> bool {
         false
     }
 
@@ -171,7 +177,7 @@ impl<P: Publisher> Publisher for Arc<P> {
         P::publish_in_order(self, messages).await
     }
 
-    async fn check(&self, destinations: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
+    async fn check(&self, destinations: &[String]) -> Result<Vec<SetupRisk>, PublishError> {
         P::check(self, destinations).await
     }
 
@@ -183,8 +189,8 @@ impl<P: Publisher> Publisher for Arc<P> {
         P::is_valid_destination(self, name)
     }
 
-    fn is_found_by_publishing(&self, problem: &DestinationProblem) -> bool {
-        P::is_found_by_publishing(self, problem)
+    fn is_found_by_publishing(&self, risk: &SetupRisk) -> bool {
+        P::is_found_by_publishing(self, risk)
     }
 
     fn is_local(&self) -> bool {
@@ -260,23 +266,5 @@ impl PublishError {
         Self::rejected(format!(
             "the message has {bytes} bytes, and the broker accepts {limit}; raise the broker's limit"
         ))
-    }
-}
-
-/// A destination that is missing or could lose messages.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DestinationProblem {
-    /// The name of the topic, exchange or subject.
-    pub destination: String,
-    /// What is wrong: `no stream stores these messages`.
-    pub problem: String,
-    /// What to do: ``create a stream, or call `.declare()` ``.
-    pub remedy: String,
-}
-
-impl fmt::Display for DestinationProblem {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { destination, problem, remedy } = self;
-        write!(f, "destination {destination:?}: {problem}; {remedy}")
     }
 }

@@ -1,12 +1,13 @@
 //! Which events are published, where to, and in which form.
 
 use super::{
-    DestinationProblem, Order, Outgoing, PUBLISH_TIMEOUT, PublicationDescriptor, PublishError, Publisher,
-    checks::Checks, cloud_event, descriptor::PublishedEvent,
+    Order, Outgoing, PUBLISH_TIMEOUT, PublicationDescriptor, PublishError, Publisher, checks::Checks,
+    cloud_event, descriptor::PublishedEvent,
 };
 use crate::{
     event::{EventSelection, OutboxEvent},
     handler::{Call, ErasedHandler, HandlerError, HandlerFuture, MessageContext},
+    risk::{AcceptedRisks, SetupRisk},
     row::HandlerState,
     tuning::MAX_RUN_ENCODING_TIME,
 };
@@ -244,10 +245,11 @@ pub(crate) trait AnyPublication: Send + Sync {
     fn publish_run(self: Arc<Self>, run: &[MessageContext], confirmed: Arc<OnceLock<usize>>)
     -> HandlerFuture;
 
+    /// Sets the risks that the router accepts.
+    fn accept(&self, risks: Arc<AcceptedRisks>);
+
     /// Checks the destinations that are known in advance. A relay calls it when it starts.
-    fn check(
-        &self,
-    ) -> Pin<Box<dyn Future<Output = Result<Vec<DestinationProblem>, PublishError>> + Send + '_>>;
+    fn check(&self) -> Pin<Box<dyn Future<Output = Result<Vec<SetupRisk>, PublishError>> + Send + '_>>;
 
     fn order_of<'a>(&'a self, destinations: &'a [String]) -> OrderFuture<'a>;
 }
@@ -309,6 +311,10 @@ impl<P: Publisher> AnyPublication for Publication<P> {
         })
     }
 
+    fn accept(&self, risks: Arc<AcceptedRisks>) {
+        self.checks.accepted.get_or_init(|| risks);
+    }
+
     fn describe(&self) -> PublicationDescriptor {
         let events = self.events.events.iter().flat_map(|event| {
             let versions = event.readable().filter(|name| name.name == event.event_type);
@@ -325,9 +331,7 @@ impl<P: Publisher> AnyPublication for Publication<P> {
         }
     }
 
-    fn check(
-        &self,
-    ) -> Pin<Box<dyn Future<Output = Result<Vec<DestinationProblem>, PublishError>> + Send + '_>> {
+    fn check(&self) -> Pin<Box<dyn Future<Output = Result<Vec<SetupRisk>, PublishError>> + Send + '_>> {
         let events = self.events.events.iter();
         let destinations: BTreeSet<_> =
             events.filter_map(|event| self.destination_of(event.event_type)).collect();

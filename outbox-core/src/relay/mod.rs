@@ -48,7 +48,6 @@ mod wake;
 
 pub(crate) use config::is_of_this_process;
 pub use config::{ConfigError, RelayConfig, Retention};
-pub use destinations::DestinationErrors;
 pub use health::{HealthStatus, RelayHealth};
 pub use report::PassReport;
 pub(crate) use risk_watch::{RiskGate, RiskWatch};
@@ -111,9 +110,6 @@ pub enum RelayError {
     /// The set-up has risks that aren't accepted.
     #[error(transparent)]
     Risks(#[from] SetupRisks),
-    /// Publications have destinations that are missing or could lose messages.
-    #[error(transparent)]
-    Destinations(#[from] DestinationErrors),
     /// The program has functions with `#[handler]` that the router lacks, although it handles their events.
     #[error(
         "the router lacks handlers of this program, so the relay would finish events without them:\n  - {}\nadd `.discover()` to the router; if it lacks them on purpose, use `.discover_only([…])`",

@@ -301,6 +301,7 @@ impl RouterBuilder {
             return Err(RouterErrors(errors));
         }
         let accepted = Arc::new(AcceptedRisks::with_environment(&accepted_risks));
+        entries.iter().flat_map(|entry| &entry.publication).for_each(|each| each.accept(accepted.clone()));
         let with_purpose = |(mut entry, requirements): (Entry, _)| {
             entry.add_order_check(&accepted);
             let purpose = selection.purpose(&entry);

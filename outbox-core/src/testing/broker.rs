@@ -2,7 +2,8 @@
 
 use crate::{
     consume::{Position, Positions, Received, Source, SourceError},
-    publish::{DestinationProblem, Order, Outgoing, PublishError, Publisher},
+    publish::{Order, Outgoing, PublishError, Publisher},
+    risk::SetupRisk,
 };
 use parking_lot::Mutex;
 use std::{collections::BTreeSet, sync::Arc};
@@ -84,7 +85,7 @@ impl Publisher for MemoryBroker {
         Ok(())
     }
 
-    async fn check(&self, _: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
+    async fn check(&self, _: &[String]) -> Result<Vec<SetupRisk>, PublishError> {
         Ok(Vec::new())
     }
 

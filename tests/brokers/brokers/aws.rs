@@ -3,7 +3,10 @@
 use aws_sdk_eventbridge::types::Target;
 use aws_sdk_sqs::types::QueueAttributeName;
 use outbox_aws::{EventBridge, Sns, Sqs, Subscription};
-use outbox_core::publish::{DestinationProblem, Outgoing, PublishError, Publisher};
+use outbox_core::{
+    SetupRisk,
+    publish::{Outgoing, PublishError, Publisher},
+};
 use outbox_tests::broker::{Broker, Received};
 use serde_json::{Value, value::RawValue};
 use std::{collections::BTreeMap, time::Duration};
@@ -50,11 +53,17 @@ impl<P: Publisher> Publisher for Renamed<P> {
         self.0.publish(message).await
     }
 
-    async fn check(&self, destinations: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
+    async fn check(&self, destinations: &[String]) -> Result<Vec<SetupRisk>, PublishError> {
         let mut all = Vec::new();
         for name in destinations {
-            let problems = self.0.check(&[self.1(name)]).await?.into_iter();
-            all.extend(problems.map(|problem| DestinationProblem { destination: name.clone(), ..problem }));
+            for risk in self.0.check(&[self.1(name)]).await? {
+                let renamed = SetupRisk::new(risk.code(), name, risk.problem(), risk.fix());
+                all.push(if risk.severity() == outbox_core::RiskSeverity::Fatal {
+                    renamed.fatal()
+                } else {
+                    renamed
+                });
+            }
         }
         Ok(all)
     }

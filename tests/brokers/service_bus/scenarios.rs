@@ -12,7 +12,7 @@ use outbox_core::{
 use outbox_tests::{
     events::OrderNumbered,
     foreign::{answer, event, python},
-    receiving::{Service, numbered, publication, publish},
+    receiving::{Service, numbered, publication, publish, publish_accepting},
     wait::until,
 };
 use serde_json::json;
@@ -89,13 +89,14 @@ async fn a_topic_gets_events_only_if_its_subscription_exists() {
     let plain = || Amqp::service_bus(&text).unwrap();
     for (client, destination, expected) in [
         (plain(), TOPIC, "could be a topic"),
+        (plain(), "outbox-missing", "destination-missing:outbox-missing (can't be accepted)"),
         (
             plain().topic(TOPIC, "mailer").topic(TOPIC, "missing"),
             TOPIC,
             r#"subscription "missing" doesn't exist"#,
         ),
         (plain().queue("outbox-missing"), "outbox-missing", "it doesn't exist"),
-        (plain().accept_loss(), "outbox?x", "use letters"),
+        (plain(), "outbox?x", "use letters"),
     ] {
         let router = Router::builder().publish(publication(client, destination)).build().unwrap();
         let error = Relay::new(MemoryStore::default(), router).run(pending()).await.unwrap_err().to_string();
@@ -109,7 +110,8 @@ async fn a_topic_gets_events_only_if_its_subscription_exists() {
         assert!(error.contains(expected), "{error}");
     }
     publish(publication(client.clone(), TOPIC), &[numbered(1)]).await;
-    publish(publication(plain().accept_loss(), TOPIC), &[numbered(2)]).await;
+    publish_accepting(&format!("topic-undeclared:{TOPIC}"), publication(plain(), TOPIC), &[numbered(2)])
+        .await;
     service.run_until(client.subscribe_to_topic(TOPIC, "mailer"), 2).await;
     assert_eq!(service.numbers(), [1, 2]);
 }

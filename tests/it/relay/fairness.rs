@@ -1,7 +1,7 @@
 use super::builds::{Behaviour, Log, Step, run, steps};
 use outbox_core::{
-    Envelope, HandlerError, MessageContext, Relay, Router, RouterBuilder, Status,
-    publish::{DestinationProblem, Outgoing, Publication, PublishError, Publisher},
+    Envelope, HandlerError, MessageContext, Relay, Router, RouterBuilder, SetupRisk, Status,
+    publish::{Outgoing, Publication, PublishError, Publisher},
     testing::{MemoryBroker, MemoryStore},
 };
 use outbox_tests::{
@@ -162,7 +162,7 @@ impl Publisher for PartlyDown {
         self.0.publish(message).await
     }
 
-    async fn check(&self, destinations: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
+    async fn check(&self, destinations: &[String]) -> Result<Vec<SetupRisk>, PublishError> {
         self.0.check(destinations).await
     }
 }

@@ -1,6 +1,6 @@
 use outbox_core::{
-    Envelope, HandlerError, MessageId, OutboxEvent, Relay, RelayConfig, Router, Status,
-    publish::{DestinationProblem, Outgoing, Publication, PublishError, Publisher},
+    Envelope, HandlerError, MessageId, OutboxEvent, Relay, RelayConfig, Router, SetupRisk, Status,
+    publish::{Outgoing, Publication, PublishError, Publisher},
     testing::MemoryStore,
 };
 use outbox_tests::{
@@ -202,7 +202,7 @@ impl Publisher for SlowBroker {
         Ok(())
     }
 
-    async fn check(&self, _: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
+    async fn check(&self, _: &[String]) -> Result<Vec<SetupRisk>, PublishError> {
         Ok(Vec::new())
     }
 }

@@ -1,7 +1,7 @@
 use super::builds::{Step, relay, run, steps};
 use outbox_core::{
-    HandlerError, HealthStatus, MessageContext, Router, RouterBuilder,
-    publish::{DestinationProblem, Outgoing, Publication, PublishError, Publisher},
+    HandlerError, HealthStatus, MessageContext, Router, RouterBuilder, SetupRisk,
+    publish::{Outgoing, Publication, PublishError, Publisher},
     testing::{MemoryBroker, MemoryStore},
 };
 use outbox_tests::{
@@ -219,7 +219,7 @@ impl Publisher for PartlyDown {
         }
     }
 
-    async fn check(&self, destinations: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
+    async fn check(&self, destinations: &[String]) -> Result<Vec<SetupRisk>, PublishError> {
         self.0.check(destinations).await
     }
 }

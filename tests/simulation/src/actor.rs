@@ -11,8 +11,8 @@ use crate::{
     transaction::Tx,
 };
 use outbox_core::{
-    HandlerError, MessageContext, Step,
-    publish::{DestinationProblem, Outgoing, PUBLISH_TIMEOUT, PublishError, Publisher},
+    HandlerError, MessageContext, SetupRisk, Step,
+    publish::{Outgoing, PUBLISH_TIMEOUT, PublishError, Publisher},
 };
 use std::{future::pending, sync::Arc, time::Duration};
 use tokio::time::sleep;
@@ -174,7 +174,7 @@ impl<D: Database> Publisher for Actor<D> {
         }
     }
 
-    async fn check(&self, destinations: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
+    async fn check(&self, destinations: &[String]) -> Result<Vec<SetupRisk>, PublishError> {
         self.stage.broker.check(destinations).await
     }
 }

@@ -99,8 +99,9 @@ pub async fn a_missing_destination_delays_only_its_own_messages<B: Broker>(broke
     let publisher = B::publisher(&B::url());
     let problems = publisher.check(&[destination.to_owned(), missing.clone()]).await.unwrap();
     let [problem] = &problems[..] else { panic!("{problems:?}") };
-    assert_eq!(problem.destination, missing);
-    assert!(problem.remedy.contains(B::REMEDY), "{problem}");
+    assert_eq!((problem.code(), problem.subject()), ("destination-missing", &*missing));
+    assert_eq!(problem.severity(), outbox_core::RiskSeverity::Fatal);
+    assert!(problem.fix().contains(B::REMEDY), "{problem}");
 
     let messages = (0..20)
         .map(|number| message(if number % 2 == 0 { destination } else { &missing }, number.to_string()));

@@ -1,6 +1,6 @@
 use outbox_core::{
-    Relay, Router,
-    publish::{DestinationProblem, Outgoing, Publication, PublishError, Publisher},
+    Relay, Router, SetupRisk,
+    publish::{Outgoing, Publication, PublishError, Publisher},
     testing::{MemoryBroker, MemoryStore},
     wake_relays,
 };
@@ -38,7 +38,7 @@ impl Publisher for Broker {
         self.memory.publish(message).await
     }
 
-    async fn check(&self, _: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
+    async fn check(&self, _: &[String]) -> Result<Vec<SetupRisk>, PublishError> {
         Ok(Vec::new())
     }
 }

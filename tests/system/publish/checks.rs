@@ -1,8 +1,8 @@
 //! Destinations are checked while a relay runs.
 
 use outbox_core::{
-    Relay, Router, Status,
-    publish::{DestinationProblem, Outgoing, Publication, PublishError, Publisher},
+    Relay, Router, SetupRisk, Status,
+    publish::{Outgoing, Publication, PublishError, Publisher},
     testing::{MemoryBroker, MemoryStore},
 };
 use outbox_tests::{
@@ -35,17 +35,15 @@ impl Publisher for Checked {
         self.broker.publish(message).await
     }
 
-    async fn check(&self, destinations: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
+    async fn check(&self, destinations: &[String]) -> Result<Vec<SetupRisk>, PublishError> {
         let mut state = self.state.lock().unwrap();
         state.1 += 1;
-        let problem = |name: &String| DestinationProblem {
-            destination: name.clone(),
-            problem: "it is lossy".into(),
-            remedy: "fix it".into(),
+        let risks = |name: &String| {
+            ["accepted", "lossy"].map(|code| SetupRisk::new(code, name, "it is lossy", "fix it"))
         };
         match state.0 {
-            Answer::Safe => Ok(Vec::new()),
-            Answer::Lossy => Ok(destinations.iter().map(problem).collect()),
+            Answer::Safe => Ok(risks(&"chosen".to_owned())[..1].to_vec()),
+            Answer::Lossy => Ok(destinations.iter().flat_map(risks).collect()),
             Answer::Away => Err(PublishError::unavailable("it is away")),
             Answer::Forbidden => Err(PublishError::rejected("no permission")),
         }
@@ -59,11 +57,13 @@ async fn events_wait_until_their_destination_has_passed_a_recent_check() {
     let store = MemoryStore::default();
     let router = Router::builder()
         .discover_only([])
+        .accept_risk("accepted:chosen")
         .publish(publication(publisher.clone(), "").to_each(|_| "chosen".into()));
     let relay = Running::start(Relay::new(store.clone(), router.build().unwrap()));
     let steps = [
         (Answer::Away, "it is away", Answer::Safe),
-        (Answer::Lossy, "\"chosen\": it is lossy; fix it", Answer::Forbidden),
+        (Answer::Lossy, "lossy:chosen: it is lossy; fix it", Answer::Forbidden),
+        (Answer::Lossy, "OUTBOX_ACCEPT_RISKS=lossy:chosen", Answer::Safe),
     ];
     for (first, error, then) in steps {
         let before = store.rows().len();
@@ -96,7 +96,7 @@ impl Publisher for Silent {
         panic!("the destination isn't checked")
     }
 
-    async fn check(&self, _: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
+    async fn check(&self, _: &[String]) -> Result<Vec<SetupRisk>, PublishError> {
         std::future::pending().await
     }
 }
@@ -127,7 +127,7 @@ impl Publisher for Panicking {
         panic!("no order")
     }
 
-    async fn check(&self, _: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
+    async fn check(&self, _: &[String]) -> Result<Vec<SetupRisk>, PublishError> {
         panic!("no check")
     }
 }

@@ -1,8 +1,8 @@
 use outbox_core::{
     Envelope, ErrorClass, EventName, HandlerError, HealthStatus, MessageContext, OutboxEvent, OutboxOperator,
-    OutboxRow, Relay, RelayConfig, RelayError, Router, RouterError, Status,
+    OutboxRow, Relay, RelayConfig, RelayError, Router, RouterError, SetupRisk, Status,
     operate::PublishAgain,
-    publish::{DestinationProblem, Outgoing, Publication, PublishError, Publisher},
+    publish::{Outgoing, Publication, PublishError, Publisher},
     testing::{MemoryBroker, MemoryStore, TestRelay},
 };
 use outbox_tests::{
@@ -131,7 +131,7 @@ impl Publisher for Together {
         Ok(())
     }
 
-    async fn check(&self, _: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
+    async fn check(&self, _: &[String]) -> Result<Vec<SetupRisk>, PublishError> {
         Ok(Vec::new())
     }
 }
@@ -262,13 +262,11 @@ impl Publisher for Strict {
         }
     }
 
-    async fn check(&self, destinations: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
-        let missing = destinations.iter().filter(|name| *name == "missing").map(|name| DestinationProblem {
-            destination: name.clone(),
-            problem: "no such topic".into(),
-            remedy: "create it".into(),
-        });
-        Ok(missing.collect())
+    async fn check(&self, destinations: &[String]) -> Result<Vec<SetupRisk>, PublishError> {
+        let missing = destinations.iter().filter(|name| *name == "missing");
+        Ok(missing
+            .map(|name| SetupRisk::new("destination-missing", name, "no such topic", "create it").fatal())
+            .collect())
     }
 }
 
@@ -315,7 +313,7 @@ impl Publisher for Queues {
         Err(PublishError::no_destination("no queue is bound"))
     }
 
-    async fn check(&self, _: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
+    async fn check(&self, _: &[String]) -> Result<Vec<SetupRisk>, PublishError> {
         Ok(Vec::new())
     }
 }
@@ -406,14 +404,15 @@ async fn events_follow_soon_when_their_destination_exists() {
 #[outbox_tests::test]
 async fn a_relay_does_not_start_with_a_missing_destination() {
     let router = Router::builder()
+        .accept_risk("destination-missing:missing")
         .publish(Publication::new("tests.good", Strict).events("orders.*").to("orders"))
         .publish(Publication::new("tests.bad", Strict).events("orders.*").to("missing"));
     let relay = Relay::new(MemoryStore::default(), router.build().unwrap());
     let error = relay.run(std::future::pending()).await.unwrap_err();
-    assert!(matches!(error, RelayError::Destinations(_)));
+    assert!(matches!(error, RelayError::Risks(_)));
     assert_eq!(
         error.to_string(),
-        "the relay can't publish safely:\n  - publication \"tests.bad\", destination \"missing\": no such topic; create it"
+        "the set-up can lose, repeat or reorder events:\n  - destination-missing:missing (can't be accepted): no such topic; create it"
     );
 }
 

@@ -5,6 +5,7 @@
 mod open;
 mod read;
 mod receiver;
+mod risks;
 mod subscription;
 
 pub(crate) use read::SHARED_GROUP_PREFIX;

@@ -4,7 +4,7 @@
 use super::receiver::{Receiver, Shared};
 use crate::{
     broker::{Broker, Node, Product},
-    connection::{Connection, Purpose, RESPONSE_TIMEOUT},
+    connection::{Connection, RESPONSE_TIMEOUT},
     fault::{Fault, Kind, Result},
     service_bus::Renewal,
 };
@@ -56,10 +56,17 @@ impl Drop for ReceiveGuard {
 }
 
 impl Open {
-    pub(super) async fn connect(broker: &Broker, node: &Node, settings: Settings) -> Result<Self> {
-        let connection = Connection::open(broker, Purpose::Receive).await?;
+    /// `probes` is false for a queue that must not be attached on trial.
+    pub(super) async fn new(
+        broker: &Broker,
+        connection: Connection,
+        node: &Node,
+        settings: Settings,
+        probes: bool,
+    ) -> Result<Self> {
         let renewal = connection.authorize(node).await?;
-        let (links, session_time) = match connection.probe(node).await {
+        let probed = if probes { connection.probe(node).await } else { Ok(()) };
+        let (links, session_time) = match probed {
             Ok(()) => (1, None),
             Err(Fault { kind: Kind::NeedsSessions, .. }) => {
                 (settings.max_sessions.into(), Some(settings.release_after / 2))

@@ -1,11 +1,15 @@
 //! Implements a consumer's `Source` for AMQP 1.0.
 
-use super::open::{Open, Settings};
+use super::{
+    open::{Open, Settings},
+    risks,
+};
 use crate::{
     broker::{Broker, Node, Product},
+    connection::{Connection, Purpose},
     fault::{Fault, Kind},
 };
-use outbox_core::consume::{Positions, Received, Source, SourceError};
+use outbox_core::consume::{AcceptedRisks, Positions, Received, Source, SourceError};
 use std::{fmt, time::Duration};
 
 /// A subscription to a queue or to a topic; see [`Amqp::subscribe`](crate::Amqp::subscribe).
@@ -13,13 +17,14 @@ pub struct Subscription {
     broker: Broker,
     node: Node,
     settings: Settings,
+    accepted: AcceptedRisks,
     open: Option<Open>,
 }
 
 impl Subscription {
     pub(crate) fn new(broker: Broker, node: Node) -> Self {
         let settings = Settings { max_sessions: 16, release_after: Duration::from_secs(20) };
-        Self { broker, node, settings, open: None }
+        Self { broker, node, settings, accepted: AcceptedRisks::default(), open: None }
     }
 
     /// Sets how many Service Bus sessions this instance receives concurrently; 1 to 128, default 16. Each session needs
@@ -61,10 +66,23 @@ impl Source for Subscription {
         &self.node.name
     }
 
+    fn set_accepted_risks(&mut self, accepted: AcceptedRisks) {
+        self.accepted = accepted;
+    }
+
     async fn connect(&mut self, _: &Positions) -> Result<(), SourceError> {
         self.disconnect().await;
         self.broker.check_name(&self.node.name).map_err(|fault| self.error(fault))?;
-        let open = Box::pin(Open::connect(&self.broker, &self.node, self.settings)).await;
+        let connection = Box::pin(Connection::open(&self.broker, Purpose::Receive)).await;
+        let connection = connection.map_err(|fault| self.error(fault))?;
+        let mut risks = Vec::new();
+        if self.broker.product == Product::RabbitMq {
+            risks = risks::of_queue(&connection, &self.node).await.map_err(|fault| self.error(fault))?;
+        }
+        self.accepted.judge(risks.iter()).map_err(SourceError::rejected)?;
+        // The end of a probe would delete such a queue.
+        let probes = risks.iter().all(|risk| risk.code() != "queue-auto-delete");
+        let open = Box::pin(Open::new(&self.broker, connection, &self.node, self.settings, probes)).await;
         let open = open.map_err(|fault| self.error(fault))?;
         self.open = Some(open);
         Ok(())

@@ -6,64 +6,53 @@ use crate::{
     connection::RESPONSE_TIMEOUT,
     fault::{BUSY_BACKOFF, Fault, Kind, Result},
 };
-use outbox_core::publish::{DestinationProblem, PublishError};
+use outbox_core::{SetupRisk, publish::PublishError};
 
-/// The description of a destination's problem, and its remedy.
-type Problem = (String, String);
+const UNUSABLE: &str = "destination-unusable";
 
-pub(crate) async fn problems(
+pub(crate) async fn risks(
     senders: &Senders,
     destinations: &[String],
-) -> std::result::Result<Vec<DestinationProblem>, PublishError> {
-    let mut problems = Vec::new();
+) -> std::result::Result<Vec<SetupRisk>, PublishError> {
+    let mut risks = Vec::new();
     for destination in destinations {
-        match problem(senders, destination).await {
-            Ok(None) => {}
-            Ok(Some((problem, remedy))) => {
-                problems.push(DestinationProblem { destination: destination.clone(), problem, remedy });
-            }
-            Err(fault) if problems.is_empty() => return Err(PublishError::unavailable(fault.text)),
-            // Return the problems found so far: they stop a relay from starting, whereas an error wouldn't.
+        match risks_of(senders, destination).await {
+            Ok(found) => risks.extend(found),
+            Err(fault) if risks.is_empty() => return Err(PublishError::unavailable(fault.text)),
+            // Return the risks found so far: they stop a relay from starting, whereas an error wouldn't.
             Err(_) => break,
         }
     }
-    Ok(problems)
+    Ok(risks)
 }
 
-async fn problem(senders: &Senders, name: &str) -> Result<Option<Problem>> {
-    if let Some(problem) = problem_of_settings(senders, name) {
-        return Ok(Some(problem));
+async fn risks_of(senders: &Senders, name: &str) -> Result<Vec<SetupRisk>> {
+    if let Some(risk) = mistake_in_settings(senders, name) {
+        return Ok(vec![risk.fatal()]);
     }
     // Retry, because the connection may have been idle for too long, or the namespace may be busy.
     for _ in 0..2 {
-        match problem_in_broker(senders, name).await {
+        match risks_in_broker(senders, name).await {
             Err(Fault { kind: Kind::Ended, .. }) => {}
             Err(Fault { kind: Kind::Busy, .. }) => tokio::time::sleep(BUSY_BACKOFF).await,
             result => return result,
         }
     }
-    problem_in_broker(senders, name).await
+    risks_in_broker(senders, name).await
 }
 
-fn problem_of_settings(Senders { broker, destinations, .. }: &Senders, name: &str) -> Option<Problem> {
+fn mistake_in_settings(Senders { broker, destinations, .. }: &Senders, name: &str) -> Option<SetupRisk> {
     let subscriptions = destinations.subscriptions(name);
     let mut names = [name].into_iter().chain(subscriptions.unwrap_or_default().iter().map(String::as_str));
     if let Some(fault) = names.find_map(|name| broker.check_name(name).err()) {
-        return Some((fault.text, "correct it".to_owned()));
+        return Some(SetupRisk::new(UNUSABLE, name, fault.text, "correct it"));
     }
-    if let Some(entity) = broker.entity.as_ref().filter(|entity| !entity.eq_ignore_ascii_case(name)) {
-        let remedy = "publish there, or use a connection string without `EntityPath`";
-        return Some((format!("the connection string is only for {entity:?}"), remedy.to_owned()));
-    }
-    (broker.product == Product::ServiceBus && subscriptions.is_none() && !destinations.accepts_loss).then(|| {
-        (
-            "it could be a topic, which accepts and drops what no subscription takes".to_owned(),
-            format!("call `.queue({name:?})`, `.topic({name:?}, SUBSCRIPTION)` or `.accept_loss()` on the client"),
-        )
-    })
+    let entity = broker.entity.as_ref().filter(|entity| !entity.eq_ignore_ascii_case(name))?;
+    let fix = "publish there, or use a connection string without `EntityPath`";
+    Some(SetupRisk::new(UNUSABLE, name, format!("the connection string is only for {entity:?}"), fix))
 }
 
-async fn problem_in_broker(senders: &Senders, name: &str) -> Result<Option<Problem>> {
+async fn risks_in_broker(senders: &Senders, name: &str) -> Result<Vec<SetupRisk>> {
     let Senders { broker, destinations, .. } = senders;
     let send = async {
         let connection = senders.connection().await?;
@@ -78,8 +67,14 @@ async fn problem_in_broker(senders: &Senders, name: &str) -> Result<Option<Probl
         // A disabled destination is an outage, which each publish reports. It can end at any time, so still check the
         // subscriptions.
         Err(Fault { kind: Kind::Disabled, .. }) => senders.connection().await?,
-        Err(fault) => return problem_from_fault(fault, "it", "send to it"),
+        Err(fault) => return Ok(vec![fatal_risk(fault, name, "it")?]),
     };
+    let mut risks = Vec::new();
+    if broker.product == Product::ServiceBus && destinations.subscriptions(name).is_none() {
+        let problem = "it could be a topic, which accepts and drops what no subscription takes";
+        let fix = format!("call `.queue({name:?})` or `.topic({name:?}, SUBSCRIPTION)` on the client");
+        risks.push(SetupRisk::new("topic-undeclared", name, problem, fix));
+    }
     for subscription in destinations.subscriptions(name).unwrap_or_default() {
         let node = broker.subscription(name, subscription);
         let receive = async {
@@ -93,31 +88,34 @@ async fn problem_in_broker(senders: &Senders, name: &str) -> Result<Option<Probl
                 kind: Kind::NeedsSessions | Kind::Forwards | Kind::ConsumerLimit | Kind::Disabled,
                 ..
             }) => {}
-            Err(fault) => {
-                let permission =
-                    "receive from the subscription. Otherwise replace `.topic(…)` with `.accept_loss()`";
-                return problem_from_fault(fault, &format!("its subscription {subscription:?}"), permission);
+            Err(Fault { kind: Kind::Denied, text }) => {
+                let problem =
+                    format!("its subscription {subscription:?} can't be checked with this login: {text}");
+                let fix = "check the login, and allow it to receive from the subscription";
+                risks.push(SetupRisk::new("topic-unchecked", name, problem, fix));
             }
+            Err(fault) => risks.push(fatal_risk(fault, name, &format!("its subscription {subscription:?}"))?),
         }
     }
-    Ok(None)
+    Ok(risks)
 }
 
-/// Converts a fault that needs an operator into a problem with a remedy, and returns any other fault as the error.
-/// `what` names the node, and `permission` describes the permission that the operation needs.
-fn problem_from_fault(fault: Fault, what: &str, permission: &str) -> Result<Option<Problem>> {
-    let (problem, remedy) = match fault.kind {
+/// Converts a fault that needs an operator into a risk of the destination `name`, and returns any other fault as the error.
+/// `what` names the node.
+fn fatal_risk(fault: Fault, name: &str, what: &str) -> Result<SetupRisk> {
+    let (code, problem, fix) = match fault.kind {
         Kind::Missing => (
+            "destination-missing",
             "doesn't exist",
-            "create it. For a topic, call `.topic(NAME, SUBSCRIPTION)` on the client".to_owned(),
+            "create it. For a topic, call `.topic(NAME, SUBSCRIPTION)` on the client",
         ),
         Kind::Denied => {
-            ("can't be used with this login", format!("check the login, and allow it to {permission}"))
+            (UNUSABLE, "can't be used with this login", "check the login, and allow it to send to it")
         }
         Kind::NotAllowed => {
-            ("can't be used", "check its name, and whether it is a queue or a topic".to_owned())
+            (UNUSABLE, "can't be used", "check its name, and whether it is a queue or a topic")
         }
         _ => return Err(fault),
     };
-    Ok(Some((format!("{what} {problem}: {}", fault.text), remedy)))
+    Ok(SetupRisk::new(code, name, format!("{what} {problem}: {}", fault.text), fix).fatal())
 }

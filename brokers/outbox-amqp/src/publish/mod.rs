@@ -9,7 +9,7 @@ mod link;
 mod senders;
 mod write;
 
-pub(crate) use check::problems;
+pub(crate) use check::risks;
 pub(crate) use destinations::Destinations;
 pub(crate) use senders::Senders;
 

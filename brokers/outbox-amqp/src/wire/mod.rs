@@ -6,9 +6,11 @@
 //! opaque data. [`Sections`] then parses that data.
 //!
 //! This workaround relies only on AMQP 1.0 framing. `upstream/amqp-request.md` proposes a client API that would replace it.
+//!
+//! [`wrap`] also lets two links share a name, which the client refuses; see [`LINK_PAIR`].
 
 mod sections;
 mod wrap;
 
 pub(crate) use sections::{Property, Sections, text};
-pub(crate) use wrap::{Traffic, WRAP_BYTES, wrap};
+pub(crate) use wrap::{LINK_PAIR, Traffic, WRAP_BYTES, wrap};

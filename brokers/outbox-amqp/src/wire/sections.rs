@@ -93,6 +93,13 @@ impl<'a> Sections<'a> {
     pub(crate) fn application_properties(&self) -> impl Iterator<Item = (String, String)> {
         pairs(self.application_properties).map(|(name, value)| (text(name), text(value)))
     }
+
+    /// Iterates over the entries of a body that is a map, and then over those of the map that is its entry `inner`.
+    pub(crate) fn body_with(&self, inner: &str) -> impl Iterator<Item = (String, String)> {
+        let inner =
+            pairs(&self.body).filter(move |(name, _)| text(name) == inner).flat_map(|(_, map)| pairs(map));
+        pairs(&self.body).chain(inner).map(|(name, value)| (text(name), text(value)))
+    }
 }
 
 /// Splits one encoded AMQP value off the front of `rest`. The high nibble of its first byte determines how its size is

@@ -1,7 +1,10 @@
 //! Puts the payload of each arriving frame into a data section of its own.
 
 use super::sections::{code, split};
-use fe2o3_amqp::types::performatives::Open;
+use fe2o3_amqp::types::{
+    definitions::Role,
+    performatives::{Attach, Open},
+};
 use parking_lot::Mutex;
 use std::{io, sync::Arc, time::Duration};
 use tokio::{
@@ -16,8 +19,16 @@ const DATA: [u8; 4] = [0x00, 0x53, 0x75, 0xb0];
 /// size limit must exceed the limit announced to the broker by this amount.
 pub(crate) const WRAP_BYTES: u32 = 8;
 
+/// The client's names for the sending and the receiving link of a link pair. Both links must have one name, which AMQP allows and
+/// the client doesn't. So the broker sees the first name for both. The names have the same length.
+pub(crate) const LINK_PAIR: [&str; 2] = ["outbox-pair-0", "outbox-pair-1"];
+
+/// A limit for outgoing frames that only distinguishes them from the protocol header, which is a greater number.
+const MAX_OUTGOING_BYTES: u32 = u32::from_be_bytes(*b"AMQP") - 1;
+
 const HEADER_BYTES: usize = 8;
 const OPEN: u8 = 0x10;
+const ATTACH: u8 = 0x12;
 const TRANSFER: u8 = 0x14;
 
 /// The minimum size at which an incoming frame counts as part of a large message. Such a frame extends the timeouts of
@@ -96,19 +107,19 @@ async fn incoming(
             let length = length_of(&frame);
             frame[..4].copy_from_slice(&length);
         }
+        rename_link(&mut frame, &Role::Sender, LINK_PAIR[0], LINK_PAIR[1]);
         client.write_all(&frame).await?;
     }
 }
 
-/// Forwards the client's bytes to the broker, changing only the maximum frame size in the `open` frame.
+/// Forwards the client's bytes to the broker, changing only the maximum frame size in the `open` frame, and a name of [`LINK_PAIR`].
 async fn outgoing(
     mut client: impl AsyncRead + Unpin,
     mut broker: impl AsyncWrite + Unpin,
     max_frame_bytes: u32,
 ) -> io::Result<()> {
-    let mut is_open = false;
-    while !is_open {
-        let mut frame = header(&mut client, max_frame_bytes).await?;
+    loop {
+        let mut frame = header(&mut client, MAX_OUTGOING_BYTES).await?;
         client.read_exact(&mut frame[HEADER_BYTES..]).await?;
         if let Some((OPEN, open, _)) = parts(&frame) {
             let mut open: Open = serde_amqp::from_slice(open).map_err(io::Error::other)?;
@@ -117,12 +128,21 @@ async fn outgoing(
             frame = [&[0; 4], &*body].concat();
             let length = length_of(&frame);
             frame[..4].copy_from_slice(&length);
-            is_open = true;
         }
+        rename_link(&mut frame, &Role::Receiver, LINK_PAIR[1], LINK_PAIR[0]);
         broker.write_all(&frame).await?;
         broker.flush().await?;
     }
-    tokio::io::copy(&mut client, &mut broker).await.map(drop)
+}
+
+/// Replaces the link's name if the frame attaches the link `from` in this role.
+fn rename_link(frame: &mut [u8], role: &Role, from: &str, to: &str) {
+    if let Some((ATTACH, attach, _)) = parts(frame)
+        && let Some(at) = frame.windows(from.len()).position(|bytes| bytes == from.as_bytes())
+        && serde_amqp::from_slice::<Attach>(attach).is_ok_and(|link| link.name == from && link.role == *role)
+    {
+        frame[at..at + to.len()].copy_from_slice(to.as_bytes());
+    }
 }
 
 /// Reads a frame header into a buffer that is sized for the whole frame. Bytes that aren't a valid frame header, such

@@ -16,7 +16,10 @@ use aws_sdk_sqs::{
     error::BuildError,
     types::{MessageAttributeValue, QueueAttributeName, SendMessageBatchRequestEntry},
 };
-use outbox_core::publish::{DestinationProblem, Order, Outgoing, PublishError, Publisher};
+use outbox_core::{
+    SetupRisk,
+    publish::{Order, Outgoing, PublishError, Publisher},
+};
 use std::{fmt, sync::Arc};
 
 /// A client that publishes events to standard and FIFO queues, and receives them. A destination is the name, the URL or
@@ -59,10 +62,7 @@ impl Sqs {
 
 impl Inspect for Sqs {
     const CREATE_COMMAND: &str = "aws sqs create-queue";
-
-    fn needs_check(&self) -> bool {
-        false
-    }
+    const NEEDS_CHECK: bool = false;
 
     async fn inspect(&self, queue: &str) -> Result<Finding, Fault> {
         self.0.service.url(queue).await?;
@@ -177,7 +177,7 @@ impl Publisher for Sqs {
         self.0.publish(message).await
     }
 
-    async fn check(&self, queues: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
+    async fn check(&self, queues: &[String]) -> Result<Vec<SetupRisk>, PublishError> {
         self.0.service.checks.all(self, queues).await
     }
 

@@ -37,7 +37,6 @@ pub struct Subscription {
     behind: u64,
     /// The queue's `MessageRetentionPeriod`, as SQS last reported it.
     retention: Option<Duration>,
-    accepts_loss: bool,
     /// Received messages that haven't been returned to the consumer yet, each with its receipt handle.
     buffered: VecDeque<(Received, String)>,
     to_delete: Vec<String>,
@@ -73,7 +72,6 @@ impl Subscription {
             has_backlog: false,
             behind: 0,
             retention: None,
-            accepts_loss: false,
             buffered: VecDeque::new(),
             to_delete: Vec::new(),
         }
@@ -85,13 +83,6 @@ impl Subscription {
     #[must_use]
     pub fn hide_for(self, time: Duration) -> Self {
         Self { visibility: i32::try_from(time.as_secs()).unwrap_or(i32::MAX).clamp(1, 12 * 3_600), ..self }
-    }
-
-    /// Accepts that the queue deletes old messages. Without this, the consumer stores a dead letter if it was down or behind for
-    /// longer than the queue's `MessageRetentionPeriod`.
-    #[must_use]
-    pub fn accept_loss(self) -> Self {
-        Self { accepts_loss: true, ..self }
     }
 
     fn request(&mut self) {
@@ -172,7 +163,7 @@ impl Source for Subscription {
     }
 
     fn retention(&self) -> Option<Duration> {
-        self.retention.filter(|_| !self.accepts_loss)
+        self.retention
     }
 
     async fn acknowledge(&mut self) -> Result<(), SourceError> {

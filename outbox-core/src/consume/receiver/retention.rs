@@ -5,7 +5,10 @@
 
 use super::{ReceiveEnd, Receiver};
 use crate::{
-    consume::{InboundStore, Positions, Source, SourceError, jump::Expiry},
+    consume::{
+        InboundStore, Positions, Source, SourceError,
+        jump::{Expiry, missed_messages},
+    },
     origin::log,
     wake::wake_relays_of,
 };
@@ -25,6 +28,9 @@ impl<C: Source, S: InboundStore + Clone> Receiver<C, S> {
         reached: Option<DateTime<Utc>>,
     ) -> Result<(), ReceiveEnd> {
         let Some(retention) = self.source.retention().map(|time| time.as_secs()) else { return Ok(()) };
+        if self.accepted.contains(&missed_messages(self.source.name())) {
+            return Ok(());
+        }
         let now = seconds(Utc::now());
         let Some(&until) = self.positions.get(RECEIVED_UNTIL) else {
             return self.store_received_until(stop, now).await;

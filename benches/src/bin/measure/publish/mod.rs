@@ -9,8 +9,8 @@ use crate::{Size, medians};
 use brokers::{Artemis, Broker, Kafka, Nats, RabbitMq};
 use outbox_benches::{Backlog, connect, drain, drain_to, fill, raw::rate};
 use outbox_core::{
-    Router,
-    publish::{DestinationProblem, Outgoing, Publication, PublishError, Publisher},
+    Router, SetupRisk,
+    publish::{Outgoing, Publication, PublishError, Publisher},
 };
 use std::{collections::VecDeque, time::Instant};
 
@@ -37,7 +37,7 @@ impl<P: Publisher> Publisher for Counted<P> {
         confirmed
     }
 
-    async fn check(&self, destinations: &[String]) -> Result<Vec<DestinationProblem>, PublishError> {
+    async fn check(&self, destinations: &[String]) -> Result<Vec<SetupRisk>, PublishError> {
         self.publisher.check(destinations).await
     }
 }
