@@ -10,7 +10,9 @@ use outbox_core::{
     testing::{MemoryStore, TestRelay},
 };
 use outbox_nats::Nats;
+use outbox_seaorm::{StartError, StartOptions};
 use outbox_tests::{
+    database::connect,
     events::{NoteTaken, OrderNumbered, placed, placed_many},
     proxy::Proxy,
     receiving::{numbered, publication, publish_accepting},
@@ -112,6 +114,28 @@ async fn a_stream_gets_events_only_if_each_of_its_risks_is_accepted() {
         assert!(error.ends_with(&format!("\nOUTBOX_ACCEPT_RISKS={missing}")), "{error}");
     }
     publish_accepting(&format!("{memory},{discards}"), publication(), &[numbered(1)]).await;
+}
+
+/// The test runs itself again, with the environment variable that the refusal prints.
+#[tokio::test]
+async fn the_environment_accepts_the_risk_of_a_stream() {
+    let name = "tests-variable";
+    stream(name, Config { storage: StorageType::Memory, ..Config::default() }).await;
+    let publication = || publication(Nats::new(&url()).unwrap(), name);
+    let options = StartOptions::new().router(|router| router.discover_only([]).publish(publication()));
+    let started = options.start(&connect("sqlite::memory:", 1).await).await;
+    if std::env::var_os("OUTBOX_ACCEPT_RISKS").is_some() {
+        started.unwrap().shutdown().await.unwrap();
+        publish_accepting("", publication(), &[numbered(1)]).await;
+    } else {
+        let Err(StartError::Risks(risks)) = started else { panic!("the risk isn't refused") };
+        let text = risks.to_string();
+        let (variable, value) = text.lines().last().unwrap().split_once('=').unwrap();
+        let mut again = std::process::Command::new(std::env::current_exe().unwrap());
+        again.args(["--exact", "nats::the_environment_accepts_the_risk_of_a_stream"]).env(variable, value);
+        let output = String::from_utf8(again.output().unwrap().stdout).unwrap();
+        assert!(output.contains(" 1 passed"), "{output}");
+    }
 }
 
 #[tokio::test]

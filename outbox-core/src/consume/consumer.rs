@@ -81,7 +81,7 @@ pub struct Consumer<C, S> {
 pub enum ConsumerError {
     /// The consumer's relay couldn't start.
     #[error(transparent)]
-    Relay(#[from] RelayError),
+    Relay(RelayError),
     /// The subscription has a risk that isn't accepted.
     #[error(transparent)]
     Risks(SetupRisks),
@@ -93,6 +93,15 @@ pub enum ConsumerError {
         /// The broker's error.
         error: SourceError,
     },
+}
+
+impl From<RelayError> for ConsumerError {
+    fn from(error: RelayError) -> Self {
+        match error {
+            RelayError::Risks(risks) => Self::Risks(risks),
+            error => Self::Relay(error),
+        }
+    }
 }
 
 /// Delegates to `Display`, because `main` prints a returned error with `Debug`.
@@ -284,10 +293,7 @@ impl<C: Source, S: InboundStore + Clone> Consumer<C, S> {
             done = work => done,
             () = shutdown => unreachable!("it never ends"),
         };
-        handled.map_err(|error| match error {
-            RelayError::Risks(risks) => ConsumerError::Risks(risks),
-            error => error.into(),
-        })?;
+        handled?;
         outcome.map_err(|error| {
             if let SourceError::Rejected(cause) = &error
                 && let Some(risks) = cause.downcast_ref::<SetupRisks>()
