@@ -264,7 +264,7 @@ async fn the_late_positions_of_an_older_member_repeat_no_purged_event() {
     // The older member handles three events, which are purged, and crashes before it has written its last position.
     send::<KafkaBroker>(&topic, 2..5).await;
     write_late(3).await;
-    let mut offsets = offset(&topic, 5);
+    let offsets = offset(&topic, 5);
     offsets.elements()[0].set_metadata(format!("outbox-database={id}"));
     commit(&topic, &offsets).await;
     receive(&service, &topic, 5..7).await;
@@ -280,7 +280,7 @@ async fn a_database_that_is_ahead_of_a_restored_topic_skips_no_message() {
     let (broker, topic) = topic("restores::topic", 1, &[]).await;
     let service = Service::default();
     receive(&service, &topic, 0..3).await;
-    let mut offsets = offset(&topic, 0);
+    let offsets = offset(&topic, 0);
     offsets.elements()[0].set_metadata(committed(&topic).1);
     broker.delete(&topic).await;
     broker.create_with(&topic, 1, &[]).await;
