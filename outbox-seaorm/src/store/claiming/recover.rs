@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     connection::GuardedTransaction,
-    sql::template::{Param, Params},
+    sql::template::Param,
     store::{
         SeaOrmStore,
         convert::{add_claimed, claimed_row, store_error},
