@@ -94,11 +94,11 @@ impl<'a> Sections<'a> {
         pairs(self.application_properties).map(|(name, value)| (text(name), text(value)))
     }
 
-    /// Iterates over the entries of a body that is a map, and then over those of the map that is its entry `inner`.
+    /// Iterates over the entries of the map that is the entry `inner` of the body, and then over those of the body itself.
     pub(crate) fn body_with(&self, inner: &str) -> impl Iterator<Item = (String, String)> {
         let inner =
             pairs(&self.body).filter(move |(name, _)| text(name) == inner).flat_map(|(_, map)| pairs(map));
-        pairs(&self.body).chain(inner).map(|(name, value)| (text(name), text(value)))
+        inner.chain(pairs(&self.body)).map(|(name, value)| (text(name), text(value)))
     }
 }
 
