@@ -7,7 +7,7 @@ use super::{
 use axum::http::{HeaderMap, StatusCode};
 use outbox_aws::{EventBridge, Sns, Sqs};
 use outbox_core::{
-    Envelope, OutboxEvent, Relay, Router, Status,
+    Envelope, OutboxEvent, Relay, Status,
     consume::{InboundStore, Jump},
     publish::{Outgoing, Publication, PublishError, Publisher},
     testing::MemoryStore,
@@ -17,7 +17,7 @@ use outbox_tests::{
     database::unique_name,
     events::{OrderNumbered, placed_many},
     foreign,
-    receiving::{Service, numbered, publication, publish},
+    receiving::{Service, in_any_order, numbered, publication, publish},
     running::{Running, fast},
     wait::until,
 };
@@ -70,8 +70,7 @@ pub(crate) async fn drain(publication: Publication<impl Publisher>, events: &[En
     let (pause, mut config) = (std::time::Duration::from_millis(5), fast());
     (config.circuit.base, config.circuit.cap) = (pause, pause);
     let relay = Running::start(
-        Relay::new(store.clone(), Router::builder().publish(publication).build().unwrap())
-            .with_config(config),
+        Relay::new(store.clone(), in_any_order().publish(publication).build().unwrap()).with_config(config),
     );
     until("all are finished", || async { store.rows().iter().all(|row| row.finished_at.is_some()) }).await;
     relay.stop().await;
@@ -193,7 +192,7 @@ pub(crate) async fn start_error(publisher: impl Publisher, destination: &str) ->
 
 pub(crate) async fn start_accepting(risks: &str, publisher: impl Publisher, destination: &str) -> String {
     let router =
-        Router::builder().accept_risk(risks).publish(publication(publisher, destination)).build().unwrap();
+        in_any_order().accept_risk(risks).publish(publication(publisher, destination)).build().unwrap();
     Relay::new(MemoryStore::default(), router)
         .run(async {})
         .await
@@ -237,7 +236,7 @@ async fn nothing_is_sent_to_a_missing_bus() {
     .await;
     let (store, publication) = (MemoryStore::default(), publication(EventBridge::new(events(&url)), ""));
     store.append_envelopes(&[numbered(1)]).unwrap();
-    let router = Router::builder().publish(publication.to_each(|_| "missing".to_owned())).build().unwrap();
+    let router = in_any_order().publish(publication.to_each(|_| "missing".to_owned())).build().unwrap();
     Relay::new(store.clone(), router).pass().await.unwrap();
     let row = store.rows().remove(0);
     assert_eq!((row.status, row.attempts), (Status::Pending, 0));

@@ -7,12 +7,16 @@ use super::{
 use axum::http::{HeaderMap, StatusCode};
 use outbox_aws::{EventBridge, Sns, Sqs};
 use outbox_core::{
-    Relay, Router, Status,
+    Relay, Status,
     consume::{Positions, Source},
     publish::{PublishError, Publisher},
     testing::MemoryStore,
 };
-use outbox_tests::{events::placed_many, log::Log, receiving::publication};
+use outbox_tests::{
+    events::placed_many,
+    log::Log,
+    receiving::{in_any_order, publication},
+};
 use serde_json::{Value, json};
 use std::{
     collections::BTreeMap,
@@ -163,7 +167,7 @@ async fn published(publisher: impl Publisher, destination: &str) -> usize {
 async fn published_accepting(risks: &str, publisher: impl Publisher, destination: &str) -> usize {
     let (store, destination) = (MemoryStore::default(), destination.to_owned());
     store.append_envelopes(&placed_many(5)).unwrap();
-    let router = Router::builder().publish(publication(publisher, "").to_each(move |_| destination.clone()));
+    let router = in_any_order().publish(publication(publisher, "").to_each(move |_| destination.clone()));
     Relay::new(store.clone(), router.accept_risk(risks).build().unwrap()).pass().await.unwrap();
     assert!(store.rows().iter().all(|row| row.status != Status::Dead));
     store.rows().iter().filter(|row| row.status == Status::Dispatched).count()

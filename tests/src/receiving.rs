@@ -135,6 +135,11 @@ pub fn publication<P: Publisher>(publisher: P, destination: &str) -> Publication
     Publication::new("tests.publish", publisher).events("orders.*").to(destination)
 }
 
+/// A router whose publications may have destinations without order, such as a bus.
+pub fn in_any_order() -> RouterBuilder {
+    Router::builder().accept_risk("publication-order:*")
+}
+
 /// Publishes events with a relay.
 pub async fn publish(publication: Publication<impl Publisher>, events: &[Envelope]) {
     publish_accepting("", publication, events).await;
@@ -144,7 +149,7 @@ pub async fn publish(publication: Publication<impl Publisher>, events: &[Envelop
 pub async fn publish_accepting(risks: &str, publication: Publication<impl Publisher>, events: &[Envelope]) {
     let store = MemoryStore::default();
     store.append_envelopes(events).unwrap();
-    TestRelay::new(store, Router::builder().accept_risk(risks).publish(publication).build().unwrap())
+    TestRelay::new(store, in_any_order().accept_risk(risks).publish(publication).build().unwrap())
         .drain()
         .await
         .assert_all_dispatched();

@@ -4,13 +4,13 @@ use crate::{
     broker::Broker,
     foreign::{event, events, read, send},
     proxy::Proxy,
-    receiving::{Service, numbered, publication, publish},
+    receiving::{Service, in_any_order, numbered, publication, publish},
     running::fast,
     wait::until,
 };
 use fastrand::Rng;
 use outbox_core::{
-    Envelope, MessageId, Router, Status,
+    Envelope, MessageId, Status,
     consume::{Positions, Source},
     publish::Publication,
     testing::{MemoryStore, TestRelay},
@@ -137,7 +137,7 @@ pub async fn the_cloud_events_sdk_reads_each_message_of_each_publication<B: Brok
         .events("orders.*")
         .to(destination)
         .structured();
-    let router = Router::builder().publish(publication(publisher, destination)).publish(structured);
+    let router = in_any_order().publish(publication(publisher, destination)).publish(structured);
     TestRelay::new(store, router.build().unwrap()).drain().await.assert_all_dispatched();
     let messages: [Value; 2] = read::<B>(destination, 2).await.try_into().unwrap();
     for message in messages {

@@ -4,6 +4,7 @@ use crate::{
     broker::{Broker, Received},
     events::OrderNumbered,
     proxy::Proxy,
+    receiving::in_any_order,
     running::{Running, fast},
     wait::until,
 };
@@ -27,7 +28,7 @@ fn message(destination: &str, payload: impl Into<Vec<u8>>) -> Outgoing {
 
 fn router<P: Publisher>(publisher: P, destination: &str) -> Router {
     let publication = Publication::new("tests.publish", publisher).events("orders.*").to(destination);
-    Router::builder().publish(publication).build().unwrap()
+    in_any_order().publish(publication).build().unwrap()
 }
 
 /// Publishes messages at the same time.

@@ -275,7 +275,7 @@ async fn a_message_that_the_broker_rejects_is_a_dead_letter_and_delays_no_other(
     let store = MemoryStore::default();
     store.append(NoteTaken { text: "x".repeat(100) });
     store.append_envelopes(&[placed(1)]).unwrap();
-    let router = Router::builder().publish(Publication::new("tests.publish", Strict).events("*"));
+    let router = Router::builder().publish(Publication::new("tests.publish", Strict).events("*").to("all"));
     let report = TestRelay::new(store, router.build().unwrap()).drain().await;
     report.assert_dead(1);
     let (class, error) = report.left.rows()[0].last_error.clone().unwrap();

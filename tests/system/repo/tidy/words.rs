@@ -150,6 +150,7 @@ fn examples_import_from_the_crate_that_applications_have() {
             line.trim_start().starts_with("//")
                 && line.contains(" use outbox_core::")
                 && !line.contains("# use")
+                && !line.contains("# mod")
         };
         found.extend(text.lines().filter(is_shown).map(|line| format!("{path}: {}", line.trim())));
     }
