@@ -246,7 +246,7 @@ async fn a_check_without_an_answer_is_repeated_and_shows_in_the_health(database:
     };
     let started = tokio::join!(producer().start(&db), release).0.unwrap();
     let fails_with = |text| matches!(started.health().status(), HealthStatus::Failing { error, .. } if error.contains(text));
-    assert!(fails_with("the tables of entities weren't checked"), "{:?}", started.health().status());
+    assert!(fails_with("the entities weren't checked"), "{:?}", started.health().status());
     until("the risk is found", async || fails_with("cascades:books")).await;
     assert!(log.text().contains("the next start will fail"), "{}", log.text());
     started.shutdown().await.unwrap();

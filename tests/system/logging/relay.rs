@@ -111,14 +111,15 @@ struct FieldLost {
 }
 
 #[outbox_tests::test]
-fn a_payload_that_changes_and_handlers_that_can_reorder_are_logged_once() {
+async fn a_payload_that_changes_and_handlers_that_can_reorder_are_logged_once() {
     let (log, _guard) = Log::start(Level::WARN);
     for number in 1..3 {
         outbox_core::Envelope::new(&FieldLost { number }).unwrap();
     }
     let first = async |_: FieldLost| Ok::<(), HandlerError>(());
     let second = async |_: outbox_tests::events::OrderNumbered| Ok::<(), HandlerError>(());
-    Router::builder().on("search.add", first).on("search.remove", second).independent("*").build().unwrap();
+    let router = Router::builder().on("search.add", first).on("search.remove", second).independent("*");
+    Relay::new(MemoryStore::default(), router.build().unwrap()).run(async {}).await.unwrap();
     let text = log.text();
     let lines: Vec<_> = text.lines().collect();
     assert!(lines.len() == 2 && lines[0].contains("untagged") && lines[1].contains("EventSet"), "{text}");

@@ -37,13 +37,11 @@ async fn a_schedule_is_logged_once_and_so_is_its_occurrence_after_its_removal() 
 }
 
 #[outbox_tests::test(start_paused = true)]
-async fn the_forms_of_other_schedulers_get_a_warning_at_the_start() {
-    let (log, _guard) = Log::start(Level::WARN);
+async fn the_forms_of_other_schedulers_are_refused_at_the_start() {
     for (expression, spelling) in [("0 0 9 1-7 * MON", "MON#1"), ("0 0 9 ? * 2-6", "MON-FRI")] {
-        let running = Running::start(relay(&MemoryStore::default(), schedule(expression)));
-        sleep(Duration::from_mins(2)).await;
-        running.stop().await;
-        assert_eq!(lines_with(&log, spelling).len(), 1, "{}", log.text());
+        let refused = relay(&MemoryStore::default(), schedule(expression)).run(async {}).await;
+        let error = refused.unwrap_err().to_string();
+        assert!(error.contains("cron-ambiguous") && error.contains(spelling), "{error}");
     }
 }
 
