@@ -15,7 +15,7 @@ use outbox_core::{
     consume::ConsumerError,
     spi::{Assembled, Preparation, Startup, Stores},
 };
-use sea_orm::{ConnectionTrait, DatabaseConnection, DbErr};
+use sea_orm::{DatabaseConnection, DbErr};
 use std::{fmt, future::Future};
 
 /// Creates or updates the outbox tables, and starts a relay with all functions that have [`#[handler]`](crate::handler).
