@@ -3,6 +3,7 @@ use super::{
     execute,
     interrupted::{assert_usable, slow_pool},
     save_forms::{self, Form, MAY_CONTINUE, memo, stuck, until_stuck},
+    texts,
 };
 use futures_util::FutureExt;
 use outbox_core::{HandlerError, Relay, Router};
@@ -133,9 +134,18 @@ async fn a_request_that_is_dropped_at_any_wait_harms_no_later_one(database: &Tes
     let db = slow_pool(database).await;
     let mut ids = 1..;
     for form in GUARDED.into_iter().chain([Form::Inbox]) {
-        for (waits, id) in [usize::MAX].into_iter().chain(1..).zip(&mut ids) {
+        let mut prepared_on = Vec::new();
+        for (waits, id) in (1..).zip(&mut ids) {
             let name = format!("{form:?}, {waits} waits");
             form.prepare(&database.db, id).await;
+            // The pool may have replaced its connection after the last cancellation.
+            let session = texts(&db, "CONNECTION_ID()", "").await;
+            if session != prepared_on {
+                let tx = db.begin().await.unwrap();
+                tx.save(form, id).await.unwrap();
+                tx.rollback().await.unwrap();
+                prepared_on = session;
+            }
             let tx = db.begin().await.unwrap();
             let mut save = Box::pin(tx.save(form, id));
             let has_ended = polls(waits, &mut save).await.map(Result::unwrap).is_some();
@@ -151,7 +161,7 @@ async fn a_request_that_is_dropped_at_any_wait_harms_no_later_one(database: &Tes
             assert!(dropped.is_ok(), "{name}");
             assert_eq!(form.is_stored(&database.db, id).await, Some(false), "{name}");
             assert_eq!(database.count("outbox").await, 0, "{name}");
-            if has_ended && waits != usize::MAX {
+            if has_ended {
                 break;
             }
         }
