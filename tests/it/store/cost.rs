@@ -25,7 +25,6 @@ for_each_database! {
     a_claim_respects_its_limit_with_any_statistics,
     rows_that_are_finished_cost_a_list_of_others_nothing,
     later_rows_of_a_key_cost_a_claim_nothing,
-    further_replays_cost_a_claim_and_a_mark_no_statement,
     claims_and_marks_wait_for_the_disk on [postgres], // The others have no setting for a single transaction.
 }
 
@@ -487,30 +486,4 @@ async fn claims_and_marks_wait_for_the_disk(database: &TestDatabase) {
     assert_eq!(relay.pass().await.unwrap().dispatched, 2);
     assert_eq!(database.count("commits WHERE status = 'claimed' AND waits = 'on'").await, 2);
     assert_eq!(database.count("commits WHERE status = 'dispatched' AND waits = 'on'").await, 2);
-}
-
-async fn further_replays_cost_a_claim_and_a_mark_no_statement(database: &TestDatabase) {
-    let (subject, statements) = Sql::heard(database).await;
-    let claim = async || {
-        let request = request(99, at(0));
-        (request.token, subject.store().claim_ordered(&request, BESIDE).await.unwrap().rows)
-    };
-    let mut counts = Vec::new();
-    for keys in [2, 6] {
-        let events = (0..2 * keys).map(|n| placed(n).with_ordering_key(&(n % keys).to_string()));
-        subject.append(&events.collect::<Vec<_>>()).await;
-        let (token, rows) = claim().await;
-        let failed = FailedAttempt { handler: None, class: ErrorClass::Terminal, error: "no".into() };
-        let dead = Transition::Dead(AttemptOutcome::new(Progress::new(), vec![failed]));
-        mark(&subject, token, &rows, &dead, at(0)).await;
-        for row in &rows {
-            subject.store().replay(row.id, "ann", None).await.unwrap();
-        }
-        statements.take();
-        let (token, replays) = claim().await;
-        mark(&subject, token, &replays, &Transition::Dispatched, at(0)).await;
-        counts.push(statements.take().len());
-        assert_eq!(database.count("outbox WHERE resolved_at IS NULL AND status <> 'dispatched'").await, 0);
-    }
-    assert_eq!(counts[0], counts[1]);
 }

@@ -11,6 +11,7 @@ mod cost;
 
 /// Statements and locks of replays, skips and retries of many rows.
 mod repairs;
+mod replays;
 
 /// Query plans of all statements with outdated statistics.
 mod plans;

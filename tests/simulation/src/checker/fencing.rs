@@ -2,7 +2,7 @@
 
 use super::{Broken, Violation};
 use crate::{
-    history::Process,
+    history::{Entry, Process},
     scenario::{Handler, Side},
 };
 use std::collections::BTreeMap;
@@ -12,8 +12,22 @@ use std::collections::BTreeMap;
 pub(super) struct Fencing(BTreeMap<(Side, Handler, usize), (Process, i64)>);
 
 impl Fencing {
+    pub(super) fn apply(&mut self, entry: &Entry) -> Result<(), Violation> {
+        match *entry {
+            Entry::Fenced(process, handler, event, token) => {
+                return self.call(process, handler, event, token);
+            }
+            // The higher tokens belong to a delivery that is deleted.
+            Entry::TokensResume(side, handler, event, kept) => {
+                self.0.entry((side, handler, event)).and_modify(|(_, token)| *token = kept.min(*token));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
     /// One process can use a token twice: for a batch, and then for each event alone.
-    pub(super) fn call(
+    fn call(
         &mut self,
         process: Process,
         handler: Handler,
@@ -28,11 +42,6 @@ impl Fencing {
             }
             _ => Ok(()),
         }
-    }
-
-    /// Forgets the tokens above `kept`, whose delivery is deleted.
-    pub(super) fn resume(&mut self, side: Side, handler: Handler, event: usize, kept: i64) {
-        self.0.entry((side, handler, event)).and_modify(|(_, token)| *token = kept.min(*token));
     }
 
     /// Whether the handler has been called with a larger token for the event.

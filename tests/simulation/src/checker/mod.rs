@@ -120,6 +120,7 @@ impl Checker {
             self.guards.apply(entry)?;
             self.reports.apply(*time, entry, &self.builds)?;
             self.times.apply(*time, entry)?;
+            self.fencing.apply(entry)?;
             self.apply(*time, entry)?;
             self.check_wait(*time, entry)?;
             self.read += 1;
@@ -200,14 +201,8 @@ impl Checker {
             {
                 self.deliver(process, handler, number, outcome != Outcome::Uncertain)?;
             }
-            Entry::Fenced(process, handler, number, token) => {
-                self.fencing.call(process, handler, number, token)?
-            }
-            Entry::TokensResume(side, handler, number, token) => {
-                self.fencing.resume(side, handler, number, token)
-            }
             Entry::ReplayedFor(ref row, ref handlers) => {
-                self.ledgers[row.side as usize].replay(row, handlers, self.read)
+                self.ledgers[row.side as usize].replay(row, handlers, self.read);
             }
             Entry::Outlived(process, handler, number, token) if !self.settings.ends_with_commit(handler) => {
                 self.outlive(time, process, handler, number, token)?;
@@ -232,6 +227,8 @@ impl Checker {
             }
             Entry::Returned(..)
             | Entry::Outlived(..)
+            | Entry::Fenced(..)
+            | Entry::TokensResume(..)
             | Entry::Replayed(_)
             | Entry::RetriedNow(..)
             | Entry::Claimed(..)
