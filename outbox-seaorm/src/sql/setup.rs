@@ -142,3 +142,14 @@ pub(crate) const CITUS_DISTRIBUTES: &str = "SELECT 1 AS one FROM pg_dist_partiti
 
 pub(crate) const CITUS_MANAGES: &str =
     "SELECT 1 AS one FROM pg_dist_partition WHERE logicalrelid = to_regclass(:table)";
+
+/// Selects the statement that lifts row-level security for this login, for each table in which it can hide rows from a command.
+/// `:tables` has pairs of a table's name and its commands, in the letters of `pg_policy`.
+pub(crate) const HIDING_POLICIES: &str = "SELECT DISTINCT
+        format('CREATE POLICY %I ON %s TO %I USING (true);', 'erase_' || current_user, to_regclass(name), current_user)
+      FROM (VALUES :tables) AS wanted (name, commands), unnest(string_to_array(commands, NULL)) AS command
+     WHERE row_security_active(to_regclass(name)) AND (
+        SELECT bool_or(polpermissive AND is_true) AND bool_and(polpermissive OR is_true)
+          FROM pg_policy, LATERAL (SELECT pg_get_expr(polqual, polrelid) = 'true' AS is_true) AS qual
+         WHERE polrelid = to_regclass(name) AND polqual IS NOT NULL AND CAST(polcmd AS text) IN ('*', command)
+           AND EXISTS (SELECT 1 FROM unnest(polroles) AS role WHERE role = 0 OR pg_has_role(NULLIF(role, 0), 'USAGE'))) IS NOT TRUE";

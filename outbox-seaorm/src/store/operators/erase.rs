@@ -6,6 +6,7 @@ use crate::{
     sql::{
         Fault, fault,
         lists::one_of,
+        setup::HIDING_POLICIES,
         template::{Param, Params},
     },
     store::{
@@ -48,16 +49,6 @@ const COMMANDS: [(&str, &str); 7] = [
     ("outbox_lanes", "rw"),
     ("outbox_control", "r"),
 ];
-
-/// Selects the statement that lifts row-level security for this login, for each table in which it can hide rows from a command.
-const HIDING_POLICIES: &str = "SELECT DISTINCT
-        format('CREATE POLICY %I ON %s TO %I USING (true);', 'erase_' || current_user, to_regclass(name), current_user)
-      FROM (VALUES :tables) AS wanted (name, commands), unnest(string_to_array(commands, NULL)) AS command
-     WHERE row_security_active(to_regclass(name)) AND (
-        SELECT bool_or(polpermissive AND is_true) AND bool_and(polpermissive OR is_true)
-          FROM pg_policy, LATERAL (SELECT pg_get_expr(polqual, polrelid) = 'true' AS is_true) AS qual
-         WHERE polrelid = to_regclass(name) AND polqual IS NOT NULL AND CAST(polcmd AS text) IN ('*', command)
-           AND EXISTS (SELECT 1 FROM unnest(polroles) AS role WHERE role = 0 OR pg_has_role(NULLIF(role, 0), 'USAGE'))) IS NOT TRUE";
 
 /// Rows of both tables, with their ids as they are stored.
 type RowsOfTables = Vec<(Table, ListedRow)>;
