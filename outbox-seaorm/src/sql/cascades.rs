@@ -7,7 +7,7 @@ use super::{
     Fault,
     entity_table::{EntityTable, query_catalogue, quoted},
     fault,
-    upsert::formula::{is_blank, name_of, split_list, tokens},
+    formula::{is_blank, name_of, split_list, tokens},
 };
 use sea_orm::{ConnectionTrait, DbBackend, DbErr, Statement};
 use std::collections::BTreeSet;

@@ -1,8 +1,8 @@
 //! The names of tables, for queries of the database's catalogue.
 
 use super::{
+    formula::{is_blank, name_of, tokens},
     names::TableNames,
-    upsert::formula::{is_blank, name_of, tokens},
 };
 use outbox_core::spi::code;
 use sea_orm::{ConnectionTrait, DbBackend, DbErr, EntityTrait, QueryResult, Statement, Value};

@@ -6,6 +6,7 @@ pub(crate) mod control_kind;
 pub(crate) mod doctor;
 pub(crate) mod entity_table;
 mod error_codes;
+mod formula;
 pub(crate) mod handler;
 pub(crate) mod key_columns;
 pub(crate) mod limits;

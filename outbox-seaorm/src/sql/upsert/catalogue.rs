@@ -1,6 +1,6 @@
 //! Reads the unique indexes of an application's table, and the defaults of its columns.
 
-use super::formula::{Formula, is_blank, name_of, split_list, tokens, without_order};
+use crate::sql::formula::{Formula, is_blank, name_of, split_list, tokens, without_order};
 use crate::sql::{
     Fault,
     entity_table::{EntityTable, quoted},

@@ -3,11 +3,10 @@
 //! No supported database reports whether an upsert has inserted or updated, or returns the old row.
 
 mod catalogue;
-pub(super) mod formula;
 mod reach;
 
+pub(crate) use super::formula::Formula;
 pub(crate) use catalogue::{Catalogue, TableColumn, UniqueIndex};
-pub(crate) use formula::Formula;
 pub(crate) use reach::{Reach, view_or_function};
 
 use sea_orm::{

@@ -1,6 +1,6 @@
 //! Which rows the expressions of a bulk write can read. They are parsed as text, because they can contain custom SQL.
 
-use super::formula::{is_blank, name_of, tokens};
+use crate::sql::formula::{is_blank, name_of, tokens};
 use crate::sql::{
     lists::one_of,
     names::TableNames,

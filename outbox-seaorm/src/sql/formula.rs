@@ -90,7 +90,7 @@ impl Formula {
 }
 
 /// Splits the first list in parentheses at its commas. Returns its items, and the tokens that follow it.
-pub(in crate::sql) fn split_list<'a>(tokens: &'a [&'a str]) -> (Vec<&'a [&'a str]>, &'a [&'a str]) {
+pub(super) fn split_list<'a>(tokens: &'a [&'a str]) -> (Vec<&'a [&'a str]>, &'a [&'a str]) {
     let mut items = Vec::new();
     let mut start = 0;
     let mut depth = 0;
@@ -118,7 +118,7 @@ pub(super) fn without_order(item: &[&str]) -> String {
     item[..end.map_or(0, |end| end + 1)].concat()
 }
 
-pub(in crate::sql) fn is_blank(token: &str) -> bool {
+pub(super) fn is_blank(token: &str) -> bool {
     token.starts_with(char::is_whitespace) || token.starts_with("--") || token.starts_with("/*")
 }
 
@@ -127,7 +127,7 @@ fn is_in_word(character: char) -> bool {
 }
 
 /// Returns the name that a token spells. MySQL prints each column in quotes.
-pub(in crate::sql) fn name_of(backend: DbBackend, token: &str) -> Option<String> {
+pub(super) fn name_of(backend: DbBackend, token: &str) -> Option<String> {
     match token.chars().next()? {
         '[' if backend == DbBackend::Sqlite => Some(token.trim_matches(['[', ']']).to_owned()),
         '"' | '`' => Some(token.get(1..token.len() - 1)?.replace(&token[..1].repeat(2), &token[..1])),
@@ -139,7 +139,7 @@ pub(in crate::sql) fn name_of(backend: DbBackend, token: &str) -> Option<String>
 }
 
 /// Splits SQL into words, quoted texts, comments and single other characters.
-pub(in crate::sql) fn tokens(backend: DbBackend, mut sql: &str) -> Vec<&str> {
+pub(super) fn tokens(backend: DbBackend, mut sql: &str) -> Vec<&str> {
     let mut tokens = Vec::new();
     while let Some(first) = sql.chars().next() {
         let through = |end: &str| sql.find(end).map_or(sql.len(), |start| start + end.len());
