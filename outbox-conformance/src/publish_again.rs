@@ -68,7 +68,8 @@ pub async fn delivered_events_are_published_again_in_the_order_of_their_key(subj
     assert_eq!(orders(&claimed), [1, 2, 3], "also the event that a replay has delivered");
     assert_eq!(
         (claimed[1].envelope.message_id, claimed[1].claims),
-        (before.envelope.message_id, before.claims + 1)
+        (before.envelope.message_id, before.claims + 2),
+        "its fencing token follows that of the replay"
     );
     let shown = subject.store().show(claimed[1].id, false).await.unwrap().row;
     assert_eq!(

@@ -8,8 +8,13 @@ use outbox_core::{
 };
 use outbox_seaorm::SeaOrmStore;
 use outbox_tests::{
-    conformance::repeating, database::TestDatabase, for_each_database, receiving::numbered, running::Running,
-    subject::append, wait::until,
+    conformance::repeating,
+    database::TestDatabase,
+    for_each_database,
+    receiving::numbered,
+    running::{Running, fast},
+    subject::append,
+    wait::until,
 };
 use outbox_webhooks::{FAN_OUT, Requests};
 use sea_orm::ConnectionTrait;
@@ -117,15 +122,19 @@ async fn a_replay_and_a_catch_up_start_the_time_until_a_request_is_given_up_anew
 
 #[outbox_tests::test]
 async fn the_replayed_requests_of_a_key_arrive_in_their_order() {
-    // The endpoint is gone for its first three requests, and fails once more after their replay.
-    let server =
-        Server::start(|_, earlier| status([410, 410, 410, 500].get(earlier).copied().unwrap_or(200))).await;
+    // The endpoint fails the only attempt of three requests, and once more after their replay.
+    let server = Server::start(|_, earlier| status(if earlier < 4 { 500 } else { 200 })).await;
     let store = stored(&[0, 1, 2].map(numbered));
-    let running = Running::start(relay(&store, local(&store, server.table(&["ill"]))));
+    let relay = || relay(&store, local(&store, server.table(&["ill"])));
+    let mut once = fast();
+    once.retry.max_attempts = 1;
+    let running = Running::start(relay().with_config(once));
     let dead =
         || store.rows().iter().filter(|row| row.status == Status::Dead && row.resolved_at.is_none()).count();
     until("all are dead letters", async || dead() == 3).await;
+    running.stop().await;
     assert_eq!(Requests::to(&store, "ill").replay("ann", None).await.unwrap(), 3);
+    let running = Running::start(relay());
     until("all are delivered", async || dead() == 0).await;
     running.stop().await;
     assert_eq!(server.numbers("ill"), [0, 1, 2, 0, 0, 1, 2]);
