@@ -288,7 +288,9 @@ impl Source for Subscription {
     async fn starting_over(&mut self, partitions: BTreeSet<String>) -> Result<BTreeSet<String>, SourceError> {
         self.find_partitions().await?;
         let committed = self.offsets_of(&self.group).await?.offsets;
-        let unread = self.partitions.iter().filter(|partition| !committed.contains_key(partition));
+        // A partition that was added to a topic which the group already reads is no new beginning.
+        let unread =
+            self.partitions.iter().filter(|(topic, _)| committed.keys().all(|(read, _)| read != topic));
         let names = unread.map(|(topic, number)| partition_name(topic, *number));
         Ok(names.filter(|name| partitions.contains(name)).collect())
     }

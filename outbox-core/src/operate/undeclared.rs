@@ -40,7 +40,7 @@ pub(crate) async fn undeclared_occurrences(
 /// Finds the router's schedules whose first occurrence would repeat one that is stored under a name which the router lacks.
 ///
 /// The event and the payload have to be equal. So does the time while a live relay declares the other schedule, because that can be
-/// another program's. A schedule that has stored its next occurrence is no longer reported.
+/// another program's, and if the router's schedule has run before. A schedule that has stored its next occurrence is no longer reported.
 pub(crate) async fn renamed_schedules(
     store: &dyn OutboxStore,
     router: &Router,
@@ -58,7 +58,7 @@ pub(crate) async fn renamed_schedules(
         for (schedule, cursor) in &own {
             if cursor.as_ref().and_then(|cursor| future_time(cursor, &control)).is_none()
                 && let Some(next) = schedule.timetable.next_after(control.at)
-                && (next == due || !is_declared(&control, &former))
+                && (next == due || (cursor.is_none() && !is_declared(&control, &former)))
                 && let Ok(event) = schedule.occurrence(next)
                 && (&event.event_type, &event.payload) == (&row.envelope.event_type, &row.envelope.payload)
             {

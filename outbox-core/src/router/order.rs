@@ -114,7 +114,7 @@ fn risks(system: &System<'_>, group: &[Feeder<'_>]) -> Vec<SetupRisk> {
                 "the publications {names} send different ordered events to {destination:?}, so a later event of an aggregate can \
                  overtake an earlier one there, even if nothing fails"
             );
-            let fix = "merge them into one publication, unless they use different brokers";
+            let fix = "merge them into one publication. If they use different brokers, accept this risk";
             let publisher =
                 |feeder: &Feeder<'_>| feeder.entry.publication.as_ref().map(|each| each.publisher_type());
             let risk = |feeder: &Feeder<'_>| {

@@ -130,10 +130,8 @@ pub(crate) fn is_abandoned(table: &str, control: &str, condition: &str) -> Strin
     )
 }
 
-/// A condition for a waiting row of a hidden outbox, whose relay is missing. That relay may only be restarting along with ours, unless
-/// the row is long overdue, or our own outbox is so new that it has had no relay.
-pub(crate) const IS_NO_RESTART: &str = "available_at < statement_timestamp() - interval '10 minutes'
-    OR NOT EXISTS (SELECT 1 FROM {control} WHERE kind = 'program')";
+/// Holds if our own outbox has had no relay yet. Otherwise, the missing relay of a hidden outbox may only be restarting along with ours.
+pub(crate) const IS_NO_RESTART: &str = "NOT EXISTS (SELECT 1 FROM {control} WHERE kind = 'program')";
 
 /// Finds the catalogue of Citus, which every login may read.
 pub(crate) const CITUS: &str = "SELECT 1 AS one WHERE to_regclass('pg_dist_partition') IS NOT NULL";

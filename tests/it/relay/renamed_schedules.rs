@@ -1,6 +1,7 @@
 //! A start refuses a schedule that would repeat the stored occurrence of its former name.
 
 use super::builds::relay;
+use chrono::{TimeDelta, Utc};
 use outbox_core::{OutboxOperator, OutboxStore, Router, RouterBuilder, RowId, testing::MemoryStore};
 use outbox_seaorm::{SeaOrmStore, StartOptions};
 use outbox_tests::{
@@ -29,6 +30,16 @@ fn options(name: &str, expression: &str, text: &'static str) -> StartOptions {
 #[outbox_tests::test]
 async fn a_relay_refuses_a_renamed_schedule() {
     outbox_tests::schedules::a_relay_refuses_a_renamed_schedule(&MemoryStore::default()).await;
+}
+
+#[outbox_tests::test]
+async fn a_schedule_that_has_run_before_is_no_new_name_of_a_removed_one() {
+    let store = MemoryStore::default();
+    let often = || with(Router::builder(), "sync.often", "* * * * *", "sync");
+    let both = with(often(), "sync.nightly", NIGHT, "sync");
+    relay(&store, "shop", both).pass_at(Some(Utc::now() - TimeDelta::minutes(5))).await.unwrap();
+    assert_eq!(store.rows().len(), 2);
+    relay(&store, "shop", often()).pass().await.unwrap();
 }
 
 /// Starts the previous build, and waits for its occurrence.

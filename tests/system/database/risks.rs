@@ -187,10 +187,9 @@ async fn an_outbox_that_a_longer_search_path_hides_is_a_risk(database: &TestData
     assert_eq!(risks(worker(), &longer).await, ["outbox-hidden:public"]);
     assert_eq!(risks(worker().accept_risk("outbox-hidden:public"), &longer).await, [""; 0]);
     assert_eq!(risks(worker(), &longer).await, [""; 0], "the relays of both schemas may be restarting");
-    execute(db, "UPDATE outbox SET available_at = now() - interval '1 hour'").await;
-    assert_eq!(risks(worker(), &longer).await, ["outbox-hidden:public"]);
+    assert_eq!(worker().warnings(&longer).await.unwrap()[0].code(), "outbox-hidden");
     worker().test_relay(db).await.unwrap().drain().await;
-    assert_eq!(risks(worker(), &longer).await, [""; 0]);
+    assert_eq!(worker().warnings(&longer).await.unwrap(), []);
     longer.close().await.unwrap();
 }
 
