@@ -42,8 +42,9 @@ impl Relay<dyn OutboxStore> {
 
     async fn serve(&self, mut shutdown: Shutdown, started: impl FnOnce()) -> Result<(), RelayError> {
         let starting = async {
-            let (peers, control) = self.start(None).await?;
+            self.check_parts().await?;
             let risks = self.check_risks(RISK_CHECK_TIMEOUT).await?;
+            let (peers, control) = self.start(None).await?;
             destinations::check(&self.router).await?;
             peers.join(&control).await?;
             Ok::<_, RelayError>((peers, risks))
@@ -118,10 +119,11 @@ impl Relay<dyn OutboxStore> {
     }
 
     async fn make_pass(&self, now: Option<DateTime<Utc>>) -> Result<PassReport, RelayError> {
-        let (peers, control) = self.start(now).await?;
+        self.check_parts().await?;
         if !self.risk_gate.is_open() {
             self.check_risks(MAX_RISK_CHECK_DELAY).await?;
         }
+        let (peers, control) = self.start(now).await?;
         peers.register_for_pass(control).await?;
         let (_, occurrences) = Box::pin(Schedules::new(None).store_occurrences(&peers)).await;
         let mut pump = Pump::new(&peers, RecoverySchedule::new(self.config.lease));
@@ -140,8 +142,8 @@ impl Relay<dyn OutboxStore> {
         Ok(report)
     }
 
-    /// Validates the configuration, the router and the store, and builds the relay's shared state.
-    async fn start(&self, now: Option<DateTime<Utc>>) -> Result<(Arc<Peers>, Control), RelayError> {
+    /// Validates the configuration, the router and the store.
+    async fn check_parts(&self) -> Result<(), RelayError> {
         self.config.validate()?;
         self.router.accepted().mistake().map_or(Ok(()), |mistake| Err(ConfigError::of(&mistake)))?;
         with_time_limit(LOCK_TIMEOUT, self.store.check()).await?;
@@ -149,7 +151,11 @@ impl Relay<dyn OutboxStore> {
         if !forgotten.is_empty() {
             return Err(RelayError::ForgottenHandlers(forgotten));
         }
-        with_time_limit(LOCK_TIMEOUT, self.store.check_states(self.router.states())).await?;
+        Ok(with_time_limit(LOCK_TIMEOUT, self.store.check_states(self.router.states())).await?)
+    }
+
+    /// Builds the relay's shared state, and lets the store repair its tables.
+    async fn start(&self, now: Option<DateTime<Utc>>) -> Result<(Arc<Peers>, Control), RelayError> {
         if self.router.routes().is_empty() {
             log!(
                 warn,
