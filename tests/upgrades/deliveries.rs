@@ -117,9 +117,10 @@ async fn the_committed_data_of_deliveries_keeps_its_meaning(database: &TestDatab
         for (handler, labels) in OWED_DELIVERIES_AFTER_REPAIRS {
             assert_eq!(site.calls_of(handler).await, labels, "{release}: {handler}");
         }
-        // No delivery waits for the program that this row names, and the row stays.
+        // No delivery waits for the program that this row names, and the row stays. Later releases don't write it.
         let fence = format!("{} WHERE name = 'newer-library'", site.table("outbox_control"));
-        assert_eq!(database.count(&fence).await, 1, "{release}");
+        let has_fence = releases_from("b115b4b").all(|later| later != release);
+        assert_eq!(database.count(&fence).await, i64::from(has_fence), "{release}");
     }
 }
 
