@@ -275,7 +275,7 @@ async fn a_queue_that_loses_messages_is_refused_unless_each_risk_is_accepted() {
         ),
     ];
     for (settings, codes) in cases {
-        println!("{settings}");
+        eprintln!("{settings}");
         let create = async || create_queue(&broker, &name, &settings).await;
         if !is_old {
             has_risks(codes, &name, || Amqp::rabbitmq(&url).unwrap().subscribe(&name), create).await;

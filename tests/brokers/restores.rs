@@ -138,7 +138,7 @@ async fn kafka_repeats_what_the_database_has_lost(database: &TestDatabase) {
 async fn nats_repeats_what_the_database_has_lost(database: &TestDatabase) {
     let test = format!("restores::nats::{:?}", database.backend).to_lowercase();
     let run = async |_: &NatsBroker, stream: &str| {
-        lost_events_come_again::<NatsBroker>(&Tables::new(database), stream).await
+        lost_events_come_again::<NatsBroker>(&Tables::new(database), stream).await;
     };
     Box::pin(with_destination(&test, run)).await;
 }

@@ -221,7 +221,7 @@ impl RiskWatch {
                 has_problem = self.report(health);
             }
         }
-        pending().await
+        pending::<()>().await;
     }
 
     /// Returns the task that repeats the checks of a process.

@@ -65,8 +65,8 @@ impl Open {
         probes: bool,
     ) -> Result<Self> {
         let renewal = connection.authorize(node).await?;
-        let probed = if probes { connection.probe(node).await } else { Ok(()) };
-        let (links, session_time) = match probed {
+        let answer = if probes { connection.probe(node).await } else { Ok(()) };
+        let (links, session_time) = match answer {
             Ok(()) => (1, None),
             Err(Fault { kind: Kind::NeedsSessions, .. }) => {
                 (settings.max_sessions.into(), Some(settings.release_after / 2))

@@ -59,7 +59,7 @@ impl<C: Source, S: InboundStore + Clone> Receiver<C, S> {
     ) -> Result<(), ReceiveEnd> {
         match self.store_at(stop, &[], [(RECEIVED_UNTIL.to_owned(), time)].into(), false).await {
             Err(ReceiveEnd::Failed(SourceError::Standby)) => {
-                self.positions = self.read_positions(stop).await?
+                self.positions = self.read_positions(stop).await?;
             }
             stored => return stored.map(drop),
         }
