@@ -28,7 +28,7 @@ for_each_empty_database! {
     #[ignore = "needs the relay of a release"]
     workers_of_a_release_keep_events_for_a_handler_that_has_never_run,
     #[ignore = "needs the relay of a release"]
-    a_release_reads_an_unfinished_step_as_uncertain_and_keeps_its_record,
+    a_release_reads_an_unfinished_step_as_uncertain_and_keeps_its_result,
 }
 
 const FOLDER: &str = "data/deliveries";
@@ -195,7 +195,7 @@ async fn record_of_step(point: FaultPoint) -> Effect {
     payments::effect(&subject, id, true).await
 }
 
-async fn a_release_reads_an_unfinished_step_as_uncertain_and_keeps_its_record(database: &TestDatabase) {
+async fn a_release_reads_an_unfinished_step_as_uncertain_and_keeps_its_result(database: &TestDatabase) {
     let (site, release) = (Site::new(database, "steps_").await, last_release());
     site.run(release, "migrate").await.success();
     let (store, mut old) = (site.store(), site.start(release, "serve-deliveries"));
@@ -215,12 +215,12 @@ async fn a_release_reads_an_unfinished_step_as_uncertain_and_keeps_its_record(da
 
     let dead = site.deliveries("status = 'dead' AND error_class = 'uncertain'").await;
     assert_eq!((dead.len(), site.calls_of("pay").await), (2, vec!["a/1".to_owned()]));
-    // A relay with the step continues from these records.
+    // The release's handler has no step, so it can't ask, and the replay allows another call. A stored result stays.
     for id in dead {
         store.replay(id, "ann", None).await.unwrap();
     }
     for (message_id, record) in records {
         let read = EffectChange { message_id, handler: "shop.pay", from: None, to: None };
-        assert_eq!(store.change_effect(&read).await.unwrap(), record);
+        assert_eq!(store.change_effect(&read).await.unwrap(), record.filter(Effect::has_result));
     }
 }
