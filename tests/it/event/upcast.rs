@@ -184,7 +184,7 @@ async fn a_handler_of_an_older_version_receives_only_that_version(database: &Tes
     assert_eq!(relay_of_old.pass().await.unwrap().claimed, 0, "rows of other versions are not claimed");
     // With both handlers, the old one still receives only its own version.
     write(database, each_version()).await;
-    let both = router().on("tests.newest", newest).build().unwrap();
+    let both = router().on("tests.newest", newest).accept_risk("old-version:tests.oldest").build().unwrap();
     assert_eq!(relay(database, both).pass().await.unwrap().dispatched, 5);
     assert_eq!(seen.sorted(), [(1, 1), (1, 1), (1, 150), (2, 250), (2, 250), (4, 400), (4, 400)]);
 }

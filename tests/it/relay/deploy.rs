@@ -163,15 +163,20 @@ async fn a_setting_shortens_the_wait_for_another_program() {
 
 #[outbox_tests::test(start_paused = true)]
 async fn a_handler_ends_on_the_newest_event_although_the_first_mark_hangs() {
-    let (store, log, has_hung) = (MemoryStore::default(), Log::default(), AtomicBool::new(false));
-    log.set("mail.send", Behaviour::Take(Duration::from_secs(1)));
-    let hangs = move |asked: Asked<'_>| matches!(asked, Asked::Mark(_)) && !has_hung.swap(true, SeqCst);
-    store.append_envelopes(&steps(0..3, 1)).unwrap();
-    let relay =
-        run(&Interposed::without_answers(store.clone(), hangs), "shop", log.router(&["mail.send"])).await;
-    sleep(Duration::from_mins(5)).await;
-    relay.stop().await;
-    assert_eq!(log.calls("mail.send"), [0, 1, 2, 0, 1, 2]);
+    for (loses_leases, calls) in [(true, &[0, 1, 2, 0, 1, 2][..]), (false, &[0, 1, 2])] {
+        let (store, log, has_hung) = (MemoryStore::default(), Log::default(), AtomicBool::new(false));
+        log.set("mail.send", Behaviour::Take(Duration::from_secs(1)));
+        let hangs = move |asked: Asked<'_>| match asked {
+            Asked::Mark(_) => !has_hung.swap(true, SeqCst),
+            other => loses_leases && matches!(other, Asked::Renew),
+        };
+        store.append_envelopes(&steps(0..3, 1)).unwrap();
+        let hanging = Interposed::without_answers(store.clone(), hangs);
+        let relay = run(&hanging, "shop", log.router(&["mail.send"])).await;
+        sleep(Duration::from_mins(5)).await;
+        relay.stop().await;
+        assert_eq!(log.calls("mail.send"), calls);
+    }
 }
 
 #[outbox_tests::test(start_paused = true)]

@@ -104,7 +104,9 @@ async fn a_hanging_or_paused_independent_handler_takes_no_slots_from_others() {
     let (store, log) = (MemoryStore::default(), Log::default());
     log.set("crm.sync", Behaviour::Take(Duration::MAX));
     store.pause(&Pause::Handler("sms.send".into()), "ann", None).await.unwrap();
-    let router = log.add_v2(log.router(&["mail.send", "sms.send", "search.index"]), "crm.sync");
+    let router = log
+        .add_v2(log.router(&["mail.send", "sms.send", "search.index"]), "crm.sync")
+        .accept_risk("old-version:*");
     let relay = run(&store, "shop", router.independent("crm.*").independent("*.send")).await;
     store.append_envelopes(&[steps(0..150, 150), super::builds::steps_v2(150..300, 300)].concat()).unwrap();
     sleep(Duration::from_secs(5)).await;

@@ -111,8 +111,11 @@ async fn during_an_outage_a_relay_is_unhealthy_and_tries_at_most_once_a_second()
     let (away, asked) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(Vec::new())));
     let judge = {
         let (away, asked) = (away.clone(), asked.clone());
-        move |_: Asked<'_>| {
-            asked.lock().unwrap().push(tokio::time::Instant::now());
+        move |call: Asked<'_>| {
+            // The checks for risks keep their own interval of a minute.
+            if !matches!(call, Asked::Risks) {
+                asked.lock().unwrap().push(tokio::time::Instant::now());
+            }
             away.load(SeqCst).then_some(StoreErrorKind::Unavailable)
         }
     };

@@ -36,7 +36,8 @@ async fn no_kind_of_handler_is_called_for_a_paused_header_until_it_is_resumed() 
     let router = log
         .router(&["a.shared", "a.independent"])
         .independent("a.independent")
-        .on_batch("a.batch", 10, batch);
+        .on_batch("a.batch", 10, batch)
+        .accept_risk("old-version:*");
     let router = router.publish(Publication::new("a.broker", broker.clone()).events("deploys.*"));
     store.pause(&tenant(0), "ann", None).await.unwrap();
     store.append_envelopes(&of_tenants(0..60, 6)).unwrap();
