@@ -341,9 +341,10 @@ async fn a_save_on_an_executor_wakes_the_relay(database: &TestDatabase) {
     assert_wakes_relay(database, async {
         let mut order = Order::place("A-1");
         order.save(&executor).await.unwrap();
-        // On MySQL, the executor might be a transaction, so the next save checks whether this one was committed.
-        let is_checked = matches!(order.last_save(), LastSave::Joined { ids, .. } if ids.len() == 1);
-        assert_eq!(is_checked, database.backend == Backend::MySql);
+        assert!(
+            !matches!(order.last_save(), LastSave::Joined { .. }),
+            "the executor is known to hold a pool"
+        );
         order.status = Set("again".into());
         order.save(&database.db).await.unwrap();
         assert!(matches!(order.last_save(), LastSave::Settled));

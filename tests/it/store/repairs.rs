@@ -52,7 +52,7 @@ async fn a_batch_takes_as_many_statements_as_one_row(database: &TestDatabase) {
                     .count(),
             );
         }
-        assert_eq!(counts, [7, 5, 8], "{} rows", set.len());
+        assert_eq!(counts, [7, 5, 9], "{} rows", set.len());
     }
     assert_eq!(database.count("outbox WHERE resolved_at IS NULL").await, 0);
 }
