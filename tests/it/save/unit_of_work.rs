@@ -4,7 +4,7 @@ use outbox_seaorm::{
     saving::save_all,
 };
 use outbox_tests::{
-    database::{Backend, TestDatabase, connect},
+    database::{TestDatabase, connect},
     entities::{FullOrder, Note, Order, Ticket, notes, orders, tickets},
     events::{CustomerMoved, NoteTaken, OrderPlaced, OrderShipped},
     for_each_database,
