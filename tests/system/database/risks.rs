@@ -1,6 +1,6 @@
 use super::{execute, findings, keyed, texts};
 use outbox_core::{HandlerError, testing::MemoryBroker};
-use outbox_seaorm::{Relay, Router, SeaOrmStore, StartError, StartOptions, TableNames};
+use outbox_seaorm::{Relay, RelayConfig, Router, SeaOrmStore, StartError, StartOptions, TableNames};
 use outbox_tests::{
     database::{Backend, TestDatabase, behind_pooler, connect},
     events::OrderPlaced,
@@ -184,6 +184,8 @@ async fn an_outbox_that_a_longer_search_path_hides_is_a_risk(database: &TestData
     options.set_schema_search_path("app,public").sqlx_logging(false);
     let longer = Database::connect(options).await.unwrap();
     outbox_seaorm::migrate(&longer).await.unwrap();
+    // Only a program with a name leaves a record of its relay.
+    let worker = || worker().config(RelayConfig { program: "shop".to_owned(), ..RelayConfig::default() });
     assert_eq!(risks(worker(), &longer).await, ["outbox-hidden:public"]);
     assert_eq!(risks(worker().accept_risk("outbox-hidden:public"), &longer).await, [""; 0]);
     assert_eq!(risks(worker(), &longer).await, [""; 0], "the relays of both schemas may be restarting");
