@@ -97,7 +97,7 @@ pub async fn the_replayed_deliveries_of_a_key_wait_for_each_other(subject: &impl
 pub async fn replays_have_the_order_of_their_events(subject: &impl Subject) {
     let rows = Rows::of_outbox(subject, &[11, 12, 13]).await;
     let dead_letters = rows.die().await;
-    // The newest dead letter is now that of the oldest event.
+    // The newest dead letter now belongs to the oldest event.
     let again = rows.replay(&dead_letters[..1]).await[0];
     assert_eq!(rows.finish(9, &dead(), 1).await, [11]);
     rows.replay(&[dead_letters[1], dead_letters[2], again]).await;

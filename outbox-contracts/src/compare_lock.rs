@@ -67,7 +67,7 @@ fn ordering(event: &EventDescriptor) -> String {
     }
 }
 
-/// Compares the ordering of an event with that of its released entry, or else with that of its previous version or name.
+/// Compares the ordering of an event with its released entry, or else with the entry of its previous version or name.
 fn changed_ordering(lock: &Lock, event: Event) -> Option<ContractError> {
     let is_earlier = |locked: &&LockedEvent| {
         locked.version <= event.event_version && event.names().any(|name| name == locked.name)

@@ -82,7 +82,7 @@ pub enum ContractError {
     },
     /// An ordered event has another `ordering`, or its key's field was renamed. Its new events wouldn't wait for stored ones.
     OrderingChanged {
-        /// The name and version of the entry in the lock file, which can be those of the event's predecessor.
+        /// The name and version of the entry in the lock file, which can belong to the event's predecessor.
         event: EventName,
         /// The event's Rust type and the source location of its declaration.
         declared: String,

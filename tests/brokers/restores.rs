@@ -74,7 +74,7 @@ impl<'a> Tables<'a> {
             }
             tx.commit().await
         };
-        // The transaction can conflict with those of the consumer.
+        // The transaction can conflict with the consumer's transactions.
         until("the statements have run", async || run().await.is_ok()).await;
     }
 

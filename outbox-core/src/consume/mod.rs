@@ -158,7 +158,7 @@ pub trait Source: Send + 'static {
     /// them to [`connect`](Self::connect). If the stored offsets have changed meanwhile, because of another instance or a restore,
     /// this instance stores nothing, and connects again.
     ///
-    /// If the [broker keeps the offsets](Self::broker_keeps_offsets), only those that have moved without a message are needed.
+    /// If the [broker keeps the offsets](Self::broker_keeps_offsets), only offsets that have moved without a message are needed.
     fn positions(&self) -> Positions {
         Positions::new()
     }

@@ -1,6 +1,6 @@
 //! Finds set-ups of a database with which events would be hidden, stuck or out of order.
 //!
-//! [`checks`] lists those that a start, a relay and `outbox doctor` run. What a relay can repair isn't in that list, because it mustn't
+//! [`checks`] lists the checks of a start, a relay and `outbox doctor`. What a relay can repair isn't in that list, because it mustn't
 //! fail a start: `store/upkeep/check.rs` looks for truncated tables and sequences that are behind every ten seconds. To repair such a
 //! sequence, it locks the table, advances the sequence, and gives new ids to the ordered rows that were stored meanwhile.
 

@@ -28,7 +28,7 @@ pub(crate) const UNLOGGED: &str = "unlogged";
 
 // These queries return a table's name, and SQL in which a table behind it follows each `FROM` or `JOIN`.
 
-/// There can be thousands of partitions, so it omits those that add nothing to their parent.
+/// There can be thousands of partitions, so the query omits each partition that adds nothing to its parent.
 const BEHIND_ON_POSTGRES: &str = "SELECT t.name, format('FROM %s.%I', b.relnamespace::regnamespace, b.relname)
       FROM (VALUES {tables}) AS t (schema, name) JOIN pg_class AS c ON c.relname = t.name AND (c.relkind = 'v' OR c.relhassubclass)
       JOIN pg_namespace AS n ON n.oid = c.relnamespace AND COALESCE(n.nspname = t.schema, pg_table_is_visible(c.oid))

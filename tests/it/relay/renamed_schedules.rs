@@ -82,7 +82,7 @@ async fn other_schedules_start_alongside_a_stored_occurrence(database: &TestData
     starts(options("reports.old", MORNING, "sales")).await;
     starts(options("reports.late", MORNING, "sales")).await;
     old.stop().await;
-    // An added schedule, and those that replace the old one with another payload or event.
+    // An added schedule, and schedules that replace the old schedule with another payload or event.
     let note = |_| NoteTaken { text: "sales".to_owned() };
     let old = options("reports.old", NIGHT, "sales");
     starts(old.router(|router| router.recurring("reports.added", NIGHT, "UTC", note))).await;

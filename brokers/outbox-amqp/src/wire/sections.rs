@@ -94,7 +94,7 @@ impl<'a> Sections<'a> {
         pairs(self.application_properties).map(|(name, value)| (text(name), text(value)))
     }
 
-    /// Iterates over the entries of the map that is the entry `inner` of the body, and then over those of the body itself.
+    /// Iterates over the entries of the body's nested map `inner`, and then over the body's own entries.
     pub(crate) fn body_with(&self, inner: &str) -> impl Iterator<Item = (String, String)> {
         let inner =
             pairs(&self.body).filter(move |(name, _)| text(name) == inner).flat_map(|(_, map)| pairs(map));

@@ -51,7 +51,7 @@ impl<C: Source, S: InboundStore + Clone> Receiver<C, S> {
         Ok(())
     }
 
-    /// Stores the time, or takes that of another instance if it has stored one meanwhile.
+    /// Stores the time, or adopts the time that another instance has stored meanwhile.
     async fn store_received_until(
         &mut self,
         stop: &mut watch::Receiver<bool>,

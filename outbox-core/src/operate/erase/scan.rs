@@ -52,7 +52,7 @@ impl Scanned {
         now: DateTime<Utc>,
     ) -> Result<Self, StoreError> {
         let mut scanned = Self::of(store, request, now, [request.filter()]).await?;
-        // An unreadable row can be that of another aggregate.
+        // An unreadable row can belong to another aggregate.
         if let Some((kind, _)) = request.aggregate().filter(|_| !scanned.unreadable.is_empty()) {
             let of_type = ListFilter { aggregate_type: Some(kind.to_owned()), ..request.filter() };
             scanned.unreadable = Self::of(store, request, now, [of_type]).await?.unreadable;
