@@ -68,10 +68,11 @@ struct InBranch {
     id: i32,
 }
 
-/// Each row up to 108 has events under two keys.
+/// Each row has events under two keys, except for every seventh above 30. No bad rows are adjacent, so a page that runs out of time
+/// leaves none behind that has only such rows.
 fn by_branch() -> Backfill {
     Backfill::new(NAME, |row: &account::Model, events| {
-        assert!(row.id <= 108, "a bad row");
+        assert!(row.id <= 30 || row.id % 7 != 0, "a bad row");
         events.raise(InBranch { branch: row.id % 5, id: row.id });
         events.raise(InBranch { branch: 100 + row.id % 3, id: row.id });
     })
@@ -107,6 +108,6 @@ async fn events_with_named_keys_are_stored_for_all_rows(database: &TestDatabase)
     let options = options().router(RouterBuilder::ignore::<InBranch>).backfill(by_branch());
     options.test_relay(db).await.unwrap().drain().await;
     // No key has a row at first, so the first page stores nothing. That mustn't count as a page that has failed.
-    assert_eq!(latest_run(db).await.left_out, 12);
-    assert_eq!((database.count("outbox").await, database.count("outbox_keys").await), (216, 8));
+    assert_eq!(latest_run(db).await.left_out, 13);
+    assert_eq!((database.count("outbox").await, database.count("outbox_keys").await), (214, 8));
 }
