@@ -13,7 +13,7 @@ use crate::{
 use outbox_core::{
     Envelope, EventName, OutboxEvent, OutboxOperator, OutboxStore, RowId,
     observe::ClaimedRow,
-    operate::{Repair, Repeat},
+    operate::{ListFilter, Repair, Repeat, ReplayPlan},
     spi::{AttemptOutcome, ClaimRequest, Claimed, LeaseToken, Transition},
 };
 use std::time::Duration;
@@ -104,6 +104,22 @@ pub async fn replays_have_the_order_of_their_events(subject: &impl Subject) {
     assert_eq!(rows.finish(9, &Transition::Dispatched, 2).await, [11]);
     assert_eq!(rows.finish(9, &Transition::Dispatched, 2).await, [12, 13]);
     assert!(subject.rows().await.iter().all(|row| row.last_error.is_none() || row.resolved_at.is_some()));
+}
+
+pub async fn a_plan_takes_a_failed_replay_in_the_turn_of_its_event(subject: &impl Subject) {
+    let (store, rows) = (subject.store(), Rows::of_outbox(subject, &[11, 12, 13]).await);
+    let mut dead_letters = rows.die().await;
+    for second in [1, 2] {
+        dead_letters[1] = rows.replay(&dead_letters[1..2]).await[0];
+        assert_eq!(rows.finish(9, &dead(), second).await, [12]);
+    }
+    let mut filter = ListFilter::default();
+    let plan = ReplayPlan::find(store, &filter, 9).await.unwrap();
+    filter.only_replays = true;
+    let failed = ReplayPlan::find(store, &filter, 9).await.unwrap();
+    assert_eq!(Vec::from_iter(failed.rows().iter().map(|row| row.id)), dead_letters[1..2]);
+    let reports = plan.execute(store, "ann", None).await.unwrap();
+    assert_eq!(Vec::from_iter(reports.iter().map(|report| report.dead_letter)), dead_letters);
 }
 
 pub async fn a_waiting_replay_holds_up_only_later_replays_until_it_is_skipped(subject: &impl Subject) {

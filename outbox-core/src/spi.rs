@@ -32,6 +32,7 @@ pub use crate::{
         parse::{SPAN_HINT, TIME_HINT, parse_event, parse_span, parse_time, parse_until, stored_word},
         purge::{PurgeStop, purge_in_batches},
         repair::RepairSteps,
+        replay_order::ReplayOrder,
         search::{as_listed, search, search_page},
         tools::forget_handlers,
     },

@@ -38,7 +38,7 @@ pub(super) async fn of_selection(
         context.console.print_error("more rows match than --limit; repeat the command for them");
     }
     let Some(matches) = selection.second_pass() else {
-        let ids: Vec<_> = selection.rows.iter().map(|row| row.id).collect();
+        let ids = selection.order.clone().arrange(selection.rows.iter().map(|row| row.id).collect());
         return of_ids(context, repair, &ids).await;
     };
     let mut report = RowReport::new(verb(repair));
@@ -67,12 +67,13 @@ async fn of_matches(
     selection: &Selection,
     report: &mut RowReport,
 ) -> Result<bool, Failure> {
+    let mut order = selection.order.clone();
     while report.rows() < selection.total
         && let Some(batch) = matches.next(&*context.target.store).await?
     {
         let mut ids = batch.ids();
         ids.retain(|id| selection.has(*id));
-        if !apply(context, repair, &ids, selection.total, report).await? {
+        if !apply(context, repair, &order.arrange(ids), selection.total, report).await? {
             return Ok(false);
         }
     }

@@ -12,7 +12,7 @@ use crate::{
 };
 use outbox_core::{
     operate::{ListFilter, OperateError, Repair, Repeat, StateFilter},
-    spi::RowState,
+    spi::{ReplayOrder, RowState},
 };
 
 /// Requires exactly one of ids, filters and `--all`, so that nobody replays everything by accident.
@@ -47,12 +47,12 @@ pub(super) async fn run(context: &mut Context<'_>, args: &args::Replay) -> Resul
         return replay_matching(context, args, replay).await;
     }
 
-    // Oldest first, because relays start the replays of one transaction before the next has stored its own.
-    let mut ids = row_ids(&args.ids);
-    ids.sort_by_key(|id| (id.is_delivery(), id.0.unsigned_abs()));
+    let mut order = ReplayOrder::default();
+    let ids = order.arrange(row_ids(&args.ids));
     let selected = selection::of_ids(context, &ids, RowState::replay).await;
     match &selected {
         Ok(selected) => {
+            order.add(&*context.target.store, &selected.rows).await?;
             let mut notes = CallNotes::default();
             notes.add_replayed(context, &selected.rows, repeat).await;
             notes.print(context, "the replay");
@@ -63,7 +63,7 @@ pub(super) async fn run(context: &mut Context<'_>, args: &args::Replay) -> Resul
     if args.dry_run {
         return selected?.print(context, "row", "replayed");
     }
-    repair::of_ids(context, replay, &ids).await
+    repair::of_ids(context, replay, &order.arrange(ids)).await
 }
 
 async fn replay_matching(
@@ -74,12 +74,14 @@ async fn replay_matching(
     let mut filter = filter::resolve(context, &args.filter).await?;
     filter.state = StateFilter::Replayable;
     let uncertain = filter.exclude_uncertain();
-    let mut notes = CallNotes::default();
+    let (mut notes, mut order) = (CallNotes::default(), ReplayOrder::default());
     let mut counter = Counter::new(context, &filter, args.limit).await?;
     while let Some(rows) = counter.next(context).await? {
         notes.add_replayed(context, &rows, Repeat::UncertainCalls).await;
+        order.add(&*context.target.store, &rows).await?;
     }
-    let selected = counter.finish(context).await?;
+    let mut selected = counter.finish(context).await?;
+    selected.order = order;
     if let Some(uncertain) = uncertain {
         report_uncertain(context, &uncertain, args.limit, selected.uncertain).await?;
     }

@@ -10,7 +10,7 @@ use chrono::TimeDelta;
 use outbox_core::{
     EventName, RowId, Status,
     operate::{ListFilter, ListedRow, Matches, OperateError},
-    spi::{MaskValues, RowState, delivery::queue_name, rows_by_id, store_rules::Rule},
+    spi::{MaskValues, ReplayOrder, RowState, delivery::queue_name, rows_by_id, store_rules::Rule},
 };
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -30,6 +30,8 @@ pub(super) struct Selection {
     pub(super) has_more: bool,
     /// The number of rows that the filter has left out because their history has an uncertain handler.
     pub(super) uncertain: u64,
+    /// The rows that a replay takes before the turn of their ids.
+    pub(super) order: ReplayOrder,
     /// The cursor that finds the rows again.
     again: Option<Matches>,
     /// The ids of all rows that a filter has selected.

@@ -82,6 +82,9 @@ pub struct ListFilter {
     /// Only rows that were dispatched or became dead at this time or later (database clock).
     #[doc(hidden)]
     pub finished_since: Option<DateTime<Utc>>,
+    /// Only rows that are replays.
+    #[doc(hidden)]
+    pub only_replays: bool,
     /// The conditions of the console and the command line on errors. Only [`search`](crate::spi::search()) is sure to apply them.
     #[doc(hidden)]
     pub errors: ErrorFilter,

@@ -168,7 +168,7 @@ pub async fn rows_by_id(store: &dyn OutboxOperator, ids: &[RowId]) -> Result<Vec
 }
 
 /// Returns the key by which lists sort a row.
-fn list_order(id: RowId) -> (bool, u64) {
+pub(super) fn list_order(id: RowId) -> (bool, u64) {
     (id.is_delivery(), id.0.unsigned_abs())
 }
 

@@ -27,6 +27,7 @@ pub(crate) mod parse;
 mod publish_again;
 pub(crate) mod purge;
 pub(crate) mod repair;
+pub(crate) mod replay_order;
 mod replay_plan;
 pub(crate) mod search;
 mod shared_rows;

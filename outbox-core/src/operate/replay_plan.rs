@@ -2,6 +2,7 @@
 
 use super::{
     ListFilter, ListedRow, Matches, OperateError, OutboxOperator, Repair, RepairReport, StateFilter,
+    replay_order::ReplayOrder,
 };
 use crate::{row::RowId, store::Repeat};
 
@@ -91,13 +92,13 @@ impl ReplayPlan {
         self.is_complete
     }
 
-    /// Replays the dead letters, as [`OutboxOperator::repair`] does, and returns a report for each.
+    /// Replays the dead letters in the order of their events, as [`OutboxOperator::repair`] does, and returns a report for each.
     /// Continues if a replay is refused. Stops at a store error, which is then the last report; a new plan finds the
     /// rest.
     ///
     /// # Errors
     ///
-    /// [`OperateError::Text`], before anything is written.
+    /// [`OperateError::Text`] or the store's error, before anything is written.
     ///
     /// # Cancel safety
     ///
@@ -108,7 +109,9 @@ impl ReplayPlan {
         by: &str,
         reason: Option<&str>,
     ) -> Result<Vec<ReplayReport>, OperateError> {
-        let ids: Vec<_> = self.rows.iter().map(|row| row.id).collect();
+        let mut order = ReplayOrder::default();
+        order.add(store, &self.rows).await?;
+        let ids = order.arrange(self.rows.iter().map(|row| row.id).collect());
         let reports =
             store.repair(Repair::Replay { repeat: Repeat::UncertainCalls, by, reason }, &ids).await?;
         let renamed = |RepairReport { id, result }| ReplayReport { dead_letter: id, result };

@@ -53,6 +53,7 @@ pub fn fits(row: &OutboxRow, is_replayed: bool, filter: &ListFilter, now: DateTi
         && is(filter.event_type.as_deref(), Some(event_type_of(&envelope.event_type)))
         && filter.event_version.is_none_or(|version| envelope.event_version == version)
         && (!filter.failed || row.last_error.is_some())
+        && (!filter.only_replays || row.replay > 0)
         && filter.class.is_none_or(|class| row.last_error.as_ref().is_some_and(|(last, _)| *last == class))
         && is(filter.ordering_key.as_deref(), key)
         && is(filter.aggregate_type.as_deref(), envelope.aggregate_type.as_deref())

@@ -4,9 +4,9 @@ use super::selected::{self, Outcome};
 use crate::{context::Context, failure::Failure};
 use axum::response::Response;
 use outbox_core::{
-    RowId,
+    RowId, StoreError,
     operate::{Repair, RepairReport, Repeat},
-    spi::RepairSteps,
+    spi::{RepairSteps, ReplayOrder, rows_by_id},
 };
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -37,9 +37,14 @@ impl RepairKind {
         ids: BTreeSet<RowId>,
         reason: Option<&str>,
     ) -> Result<Response, Failure> {
-        let mut ids = Vec::from_iter(ids);
-        // The ids of deliveries are negative and decrease.
-        ids.sort_by_key(|id| (id.is_delivery(), id.0.unsigned_abs()));
+        let ids = cx.shared.query(|store| async move {
+            let (ids, mut order) = (Vec::from_iter(ids), ReplayOrder::default());
+            if self == Self::Replay && ids.len() > 1 {
+                order.add(&*store, &rows_by_id(&*store, &ids).await?).await?;
+            }
+            Ok::<_, StoreError>(order.arrange(ids))
+        });
+        let ids = ids.await?;
         let mut outcomes = Vec::new();
         if let Err(failure) = self.of_batch(cx, &ids, reason, &mut outcomes).await {
             for &id in &ids[outcomes.len()..] {

@@ -21,9 +21,9 @@ use axum::{
 use chrono::{DateTime, Utc};
 use maud::{Markup, html};
 use outbox_core::{
-    RowId,
+    RowId, StoreError,
     operate::{ListFilter, Matches, StateFilter},
-    spi::parse_time,
+    spi::{ReplayOrder, parse_time},
 };
 use std::{
     collections::BTreeSet,
@@ -36,6 +36,8 @@ const FIRST_STEP_EVENTS: u32 = 100;
 const STEP_GROWTH: u64 = 10;
 /// The time after which a request begins no further batch. The browser script times out after 30 s.
 const STEP_TIMEOUT: Duration = Duration::from_secs(4);
+/// The number of failed replays after which a step looks for no further ones. It may have to replay them all.
+const MAX_FAILED_REPLAYS: u32 = 5_000;
 /// The most refusals that the progress page lists.
 const MAX_LISTED_REFUSALS: usize = 20;
 
@@ -96,25 +98,47 @@ pub(super) async fn step(
         failure: None,
     };
     let (done, refused) = (progress.done, progress.refused);
-    let matches = Matches::new(filter).before(opened_at(cx, fields)?).after(progress.after);
-    progress.failure = progress.advance(cx, matches, fields.get("reason")).await.err();
+    progress.failure = progress.advance(cx, filter, opened_at(cx, fields)?, fields.get("reason")).await.err();
     progress.refusals.truncate(MAX_LISTED_REFUSALS);
     // If everything was refused, the operator decides whether to go on.
     progress.continues = progress.failure.is_none() && (progress.done > done || progress.refused == refused);
     Ok(progress)
 }
 
+/// Finds the failed replays among the events that an action has yet to replay.
+async fn failed_replays(cx: &Context, matches: Matches) -> Result<ReplayOrder, Failure> {
+    let read = cx.shared.query(|store| async move {
+        let (mut matches, mut order) = (matches.expecting(MAX_FAILED_REPLAYS), ReplayOrder::default());
+        let mut found = 0;
+        while found < MAX_FAILED_REPLAYS as usize
+            && let Some(batch) = matches.next(&*store).await?
+        {
+            order.add(&*store, &batch.rows).await?;
+            found += batch.rows.len();
+        }
+        Ok::<_, StoreError>(order)
+    });
+    read.await
+}
+
 impl StepProgress {
     async fn advance(
         &mut self,
         cx: &Arc<Context>,
-        matches: Matches,
+        filter: &ListFilter,
+        opened_at: DateTime<Utc>,
         reason: Option<&str>,
     ) -> Result<(), Failure> {
+        let remaining = |filter| Matches::new(filter).before(opened_at).after(self.after);
+        let (mut replays, mut order) = (filter.clone(), ReplayOrder::default());
+        replays.only_replays = true;
+        if self.kind == RepairKind::Replay {
+            order = failed_replays(cx, remaining(&replays)).await?;
+        }
         let started = Instant::now();
         let size =
             u32::try_from(self.done.saturating_mul(STEP_GROWTH)).unwrap_or(u32::MAX).max(FIRST_STEP_EVENTS);
-        let mut matches = matches.expecting(size);
+        let mut matches = remaining(filter).expecting(size);
         let mut capacity = size as usize;
         while capacity > 0 && !self.is_finished && started.elapsed() < STEP_TIMEOUT {
             let batch;
@@ -125,18 +149,15 @@ impl StepProgress {
             ids.truncate(capacity);
             capacity -= ids.len();
 
-            let mut outcomes = Vec::new();
-            let ended = self.kind.of_batch(cx, &ids, reason, &mut outcomes).await;
-            for (id, result) in outcomes {
-                self.after = Some(id);
+            let (last, mut outcomes) = (ids.last().copied(), Vec::new());
+            let ended = self.kind.of_batch(cx, &order.arrange(ids), reason, &mut outcomes).await;
+            for (_, result) in outcomes {
                 *(if result.is_ok() { &mut self.done } else { &mut self.refused }) += 1;
                 self.refusals.extend(result.err().map(|refusal| refusal.text));
             }
             ended?;
-            if takes_all {
-                self.after = matches.position();
-                self.is_finished = matches.is_finished();
-            }
+            self.after = if takes_all { matches.position() } else { last };
+            self.is_finished = takes_all && matches.is_finished();
         }
         Ok(())
     }

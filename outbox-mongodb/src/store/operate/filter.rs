@@ -110,6 +110,7 @@ pub(super) fn field_conditions(table: Table, filter: &ListFilter, now: Time) -> 
         ),
         ("lease.relay", filter.claimed_by.clone().map(Bson::from)),
         ("error", filter.failed.then(|| doc! { "$exists": true }.into())),
+        ("replay", filter.only_replays.then(|| doc! { "$gt": 0 }.into())),
         ("error.text", filter.error.as_deref().map(|text| literal("", text, ""))),
         ("error.class", filter.not_class.map(|class| doc! { "$ne": class.as_str() }.into())),
         ("progress", sharing.map(|id| doc! { "$ne": progress_entry(id, HandlerState::Done) }.into())),

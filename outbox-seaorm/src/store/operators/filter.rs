@@ -54,9 +54,8 @@ pub(super) fn of_filter(store: &SeaOrmStore, filter: &ListFilter, at: DateTime<U
     let none = Params::default;
     let mut all = Vec::new();
     all.extend(of_state(store, filter.state, at));
-    if filter.failed {
-        all.push(("o.error_class IS NOT NULL", none()));
-    }
+    all.extend(filter.failed.then(|| ("o.error_class IS NOT NULL", none())));
+    all.extend(filter.only_replays.then(|| ("o.replay > 0", none())));
     let class = filter.class.map(|class| class.as_str().to_owned());
     let not_class = filter.not_class.map(|class| class.as_str().to_owned());
     // The key of a delivery begins with 18 characters for its handler.

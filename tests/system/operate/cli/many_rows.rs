@@ -13,7 +13,7 @@ use outbox_tests::{
     for_each_database,
 };
 use outbox_web::{Console, Operator};
-use sea_orm::{ConnectionTrait, Database, TransactionTrait};
+use sea_orm::{ConnectionTrait, Database, DbBackend, Statement, TransactionTrait};
 use serde_json::json;
 use std::io::{BufReader, Read, sink};
 use tower::ServiceExt;
@@ -22,6 +22,7 @@ for_each_database! {
     one_command_acts_on_all_matches_and_continues_a_part,
     a_command_that_fails_half_way_is_continued on [sqlite],
     a_row_that_begins_to_match_during_the_confirmation_is_not_skipped on [sqlite],
+    failed_replays_are_replayed_in_the_turn_of_their_events on [sqlite],
     the_console_skips_and_retries_all_matches_in_steps on [sqlite],
 }
 
@@ -165,4 +166,37 @@ async fn the_console_skips_and_retries_all_matches_in_steps(database: &TestDatab
     assert_eq!(database.count("outbox WHERE operated_by = 'ann' AND resolved_at IS NOT NULL").await, 1_299);
     let unconfirmed = "outbox WHERE status = 'pending' AND id IN (2000, 2601)";
     assert_eq!(database.count(unconfirmed).await, 2, "events that began to match later stay");
+}
+
+/// Relays start each batch at once, so the replays have to be stored in the order of their events.
+async fn failed_replays_are_replayed_in_the_turn_of_their_events(database: &TestDatabase) {
+    incident(database).await;
+    execute(database, "UPDATE outbox SET ordering_key = 'shop', ordered = true").await;
+    let die = "UPDATE outbox SET status = 'dead', finished_at = created_at, error_class = 'timeout', last_error = 'no'";
+    // Events 700 and 2 fail again, and then 700 once more.
+    for id in ["700", "2", "1301"] {
+        outbox(database, &["replay", id]).await.success();
+        execute(database, die).await;
+    }
+    let take_replays = async |count| {
+        let events = "SELECT o.id FROM outbox r JOIN outbox o ON o.message_id = r.message_id AND o.replay = 0
+             WHERE r.status = 'pending' ORDER BY r.id";
+        let rows =
+            database.db.query_all_raw(Statement::from_string(DbBackend::Sqlite, events)).await.unwrap();
+        let events: Vec<i64> = rows.iter().map(|row| row.try_get_by_index(0).unwrap()).collect();
+        assert_eq!(events, Vec::from_iter(1..=count));
+        execute(database, "DELETE FROM outbox WHERE status = 'pending'").await;
+    };
+
+    outbox(database, &["replay", "--all", "--yes"]).await.success();
+    take_replays(1_300).await;
+    outbox(database, &["replay", "3", "1302", "1"]).await.success();
+    take_replays(3).await;
+
+    let mut shown = submit(database, "/replay", &page(database, "/replay").await).await;
+    while shown.contains("data-step") {
+        shown = submit(database, "/replay", &shown).await;
+    }
+    assert!(shown.contains("1,300 done, 0 refused"), "{shown}");
+    take_replays(1_300).await;
 }
