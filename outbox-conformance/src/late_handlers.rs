@@ -11,7 +11,10 @@ use crate::{
 use chrono::DateTime;
 use outbox_core::{
     AtMostOnce, Envelope, EventName, OutboxEvent, OutboxOperator, OutboxStore, RouterBuilder,
-    operate::{CatchUp, CatchUpReport, Effect, EffectState, HandlerState, HeaderFilter, OperateError, Pause},
+    operate::{
+        CatchUp, CatchUpReport, Effect, EffectState, HandlerState, HeaderFilter, Omission, OperateError,
+        Pause,
+    },
     spi::{
         AttemptOutcome, ClaimRequest, EffectChange, Transition,
         catch_up::{Job, Reached, Step},
@@ -117,6 +120,32 @@ pub async fn a_catch_up_until_the_deploy_names_the_events_that_the_old_build_had
     }
     run(subject, calls.new_build()).await;
     assert_eq!(calls.take(), [4, 1]);
+}
+
+/// The catch-up passes event 1, which has no key, and waits for event 2. The old build finishes both without the handler.
+pub async fn a_catch_up_names_the_events_that_the_old_build_is_still_running(subject: &impl Subject) {
+    let (store, calls) = (subject.store(), Calls::default());
+    run(subject, old_build()).await;
+    let claimed = subject.append(&[placed(1), placed_for("acme", 2)]).await;
+    let request = request(9, at(0));
+    store.claim(&request).await.unwrap();
+    let ordered = store.claim_ordered(&request, BESIDE).await.unwrap().rows;
+    run(subject, calls.new_build()).await;
+    let named = count(subject, everything()).await.left_out.rows;
+    assert_eq!(named, [(claimed[0], Omission::Unrecorded)]);
+
+    // It selects nothing, but opens the handler's queue.
+    let mut empty = everything();
+    empty.until = Some(DateTime::UNIX_EPOCH);
+    catch_up(subject, empty).await.unwrap();
+    let mut job = Job::new(COUNT, DateTime::UNIX_EPOCH, "ann");
+    job.skips_repeats = true;
+    let mut step = Step::new(job, &store.control(None).await.unwrap(), None);
+    store.catch_up_step(&mut step).await.unwrap();
+    assert_eq!((step.reached, step.job.left_out), (Reached::EndOfRound, 1));
+    mark(subject, request.token, &ordered, &Transition::Dispatched, None).await;
+    store.catch_up_step(&mut step).await.unwrap();
+    assert_eq!((step.reached, step.job.left_out, step.job.events), (Reached::End, 2, 0));
 }
 
 pub async fn a_second_catch_up_counts_the_events_of_the_first_as_repeats(subject: &impl Subject) {

@@ -358,8 +358,11 @@ impl Step {
                     } else {
                         self.had(row)
                     };
-                    // The handler has got the event since the operator's request was checked.
+                    // The event has been finished since the operator's request was checked.
                     if had != Had::No && self.job.skips_repeats && !self.dry_run {
+                        if delivery.is_none() && self.is_in_doubt(row) {
+                            self.record_unrecorded(row.id);
+                        }
                         continue;
                     }
                     self.repeats.add(had, row.ended_at);
@@ -392,19 +395,25 @@ impl Step {
         }
     }
 
-    /// Whether `until` leaves a row out as a repeat, although a relay can have claimed it before the handler was subscribed. A handler
-    /// with `Tx` records itself in the row's progress, so no event that it has had is in doubt.
-    fn may_be_missed(&self, row: &PastRow) -> bool {
-        let Some((until, subscribed)) = self.job.until.zip(self.subscribed.get(&row.event)) else {
-            return false;
-        };
+    /// Whether a relay without the handler can have claimed a row before the handler was subscribed. A handler with `Tx` records
+    /// itself in the row's progress, so no event that it has had is in doubt.
+    fn is_in_doubt(&self, row: &PastRow) -> bool {
         let ended_at = row.ended_at.unwrap_or(DateTime::<Utc>::MAX_UTC);
-        let earliest = row.due_at.min(subscribed.start - TimeDelta::microseconds(1));
         matches!(row.state, Past::Leased | Past::Dispatched)
-            && (row.due_at <= subscribed.end && subscribed.start <= ended_at)
-            && (earliest..subscribed.start).contains(&until)
+            && self.subscribed.get(&row.event).is_some_and(|at| row.due_at <= at.end && at.start <= ended_at)
             && !(row.is_unhandled || self.job.only_unhandled || row.progress.contains_key(&self.job.handler))
             && self.selects(row)
+    }
+
+    /// Whether a row in doubt is no candidate: `until` leaves it out as a repeat, or it is still claimed, and has no key to wait for.
+    fn may_be_missed(&self, row: &PastRow) -> bool {
+        let is_left_out = match self.job.until.zip(self.subscribed.get(&row.event)) {
+            Some((until, at)) => {
+                (row.due_at.min(at.start - TimeDelta::microseconds(1))..at.start).contains(&until)
+            }
+            None => row.state == Past::Leased && row.key.is_none(),
+        };
+        is_left_out && self.is_in_doubt(row)
     }
 
     /// Returns the earliest time at which the handler can have been called through a subscription from the time `since`. If it was
@@ -442,8 +451,15 @@ impl Step {
 
     fn record_omission(&mut self, row: &PastRow, reason: Omission) {
         self.job.left_out += 1;
-        if self.job.named.len() < MAX_LISTED_OMISSIONS {
+        if self.job.named.len() + self.unrecorded.len() < MAX_LISTED_OMISSIONS {
             self.job.named.push((row.id.0, reason));
+        }
+    }
+
+    fn record_unrecorded(&mut self, id: RowId) {
+        self.job.left_out += 1;
+        if self.job.named.len() + self.unrecorded.len() < MAX_LISTED_OMISSIONS {
+            self.unrecorded.push(id);
         }
     }
 
@@ -452,11 +468,11 @@ impl Step {
     /// Unless this is a dry run, the store then writes the job, or deletes it at its [end](Reached::End), in the
     /// transaction that adds the deliveries. The write succeeds only if the stored job still has the previous token.
     pub fn advance(&mut self, rows: &[PastRow]) {
-        let missed = rows.iter().filter(|row| !self.is_repeated() && self.may_be_missed(row));
-        let missed: Vec<_> = missed.map(|row| row.id).collect();
-        self.job.left_out += missed.len() as u64;
-        self.unrecorded.extend(missed);
-        self.unrecorded.truncate(MAX_LISTED_OMISSIONS.saturating_sub(self.job.named.len()));
+        for row in rows {
+            if !self.is_repeated() && self.may_be_missed(row) {
+                self.record_unrecorded(row.id);
+            }
+        }
         let only_stored = std::mem::take(&mut self.only_stores);
         self.note_keys(if only_stored { &[] } else { rows });
         let job = &mut self.job;

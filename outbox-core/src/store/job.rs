@@ -104,8 +104,8 @@ pub enum Omission {
     Overtaken,
     /// The event is a dead letter that the handler hasn't processed. Only a replay delivers it.
     Dead,
-    /// `until` excludes the event, which was due before the handler was subscribed and finished afterwards. It isn't recorded whether
-    /// the handler has had it, or a relay without the handler had already claimed it.
+    /// The event was due before the handler was subscribed, and was finished afterwards or is still claimed. It isn't recorded
+    /// whether the handler gets it, or a relay without the handler had already claimed it.
     Unrecorded,
 }
 
