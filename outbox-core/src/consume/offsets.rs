@@ -4,17 +4,24 @@
 //! messages the database has, also after a restore. An entry without the `+` can be older than the messages, and another instance
 //! can overwrite it with a late value. It counts only for a partition that has no exact entry.
 
-use super::{Positions, Received, text::fitted};
+use super::{Positions, Received, Source, text::fitted};
 
 /// The end of the name of an offset that was stored with its messages.
 pub(super) const EXACT: char = '+';
 /// The maximum combined length of a subscription's and a partition's name. They share a column with a slash and [`EXACT`].
 const MAX_NAME_BYTES: usize = 198;
+/// The longest name of a subscription that leaves room for the hash of a long partition's name.
+const MAX_SUBSCRIPTION_BYTES: usize = MAX_NAME_BYTES - 33;
+
+/// Returns the name under which the positions of a subscription are stored.
+pub(super) fn stored_name(source: &impl Source, subscription: &str) -> String {
+    fitted(subscription, if source.broker_keeps_offsets() { MAX_SUBSCRIPTION_BYTES } else { usize::MAX })
+}
 
 /// Returns the key under which a source finds a partition's offset in its [`Positions`], if the
 /// [broker keeps the offsets](super::Source::broker_keeps_offsets). It is the partition's name, unless that is too long to be stored.
 pub fn position_key(subscription: &str, partition: &str) -> String {
-    fitted(partition, MAX_NAME_BYTES.saturating_sub(subscription.len()))
+    fitted(partition, MAX_NAME_BYTES - subscription.len().min(MAX_SUBSCRIPTION_BYTES))
 }
 
 /// Returns the offset that follows the last of these messages in each partition.

@@ -425,7 +425,7 @@ impl<C: Source, S: InboundStore + Clone> Receiver<C, S> {
         may_be_rejected: bool,
     ) -> Result<Option<u64>, ReceiveEnd> {
         let store = self.store.clone();
-        let subscription = self.source.name().to_owned();
+        let subscription = offsets::stored_name(&self.source, self.source.name());
         let change = PositionChange { from: self.positions.clone(), to: next };
         let storing = self.retry_store(stop, "store messages", || async {
             match store.store_received(&subscription, events, &change).await {

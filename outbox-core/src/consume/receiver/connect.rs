@@ -62,8 +62,8 @@ impl<C: Source, S: InboundStore + Clone> Receiver<C, S> {
     /// Copies the positions of the subscription's former name. They stay under that name too, for a rollback.
     async fn continue_former(&mut self, stop: &mut watch::Receiver<bool>) -> Result<(), ReceiveEnd> {
         let Some(former) = self.source.former_name().map(str::to_owned) else { return Ok(()) };
-        let store = self.store.clone();
-        let positions = self.retry_store(stop, "read positions", || store.positions(&former)).await?;
+        let (store, name) = (self.store.clone(), offsets::stored_name(&self.source, &former));
+        let positions = self.retry_store(stop, "read positions", || store.positions(&name)).await?;
         if !positions.is_empty() {
             // The broker is first, because this step isn't repeated once the database has positions.
             or_stop(stop, self.source.copy_offsets(&offsets::by_key(&positions))).await??;
@@ -83,8 +83,8 @@ impl<C: Source, S: InboundStore + Clone> Receiver<C, S> {
         let (store, name) = (self.store.clone(), self.source.name().to_owned());
         let stored = self.retry_store(stop, "read positions", || store.position_names()).await?;
         let mut stored = self.build.earlier_positions.get_or_init(|| stored).clone();
-        stored
-            .retain(|entry| [&*name, DATABASE_ID.0].iter().all(|own| !entry.starts_with(&format!("{own}/"))));
+        let ignored = [&*name, &offsets::stored_name(&self.source, &name), DATABASE_ID.0];
+        stored.retain(|entry| ignored.iter().all(|own| !entry.starts_with(&format!("{own}/"))));
         if stored.is_empty() || !self.retry_store(stop, "read purges", || store.has_purged()).await? {
             return Ok(());
         }

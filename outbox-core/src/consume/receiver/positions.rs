@@ -4,7 +4,7 @@ use super::{ReceiveEnd, Receiver};
 use crate::{
     consume::{
         InboundStore, Positions, Received, Source, SourceError,
-        offsets::{EXACT, position_key},
+        offsets::{EXACT, position_key, stored_name},
     },
     origin::log,
 };
@@ -15,7 +15,7 @@ impl<C: Source, S: InboundStore + Clone> Receiver<C, S> {
         &mut self,
         stop: &mut watch::Receiver<bool>,
     ) -> Result<Positions, ReceiveEnd> {
-        let (store, name) = (self.store.clone(), self.source.name().to_owned());
+        let (store, name) = (self.store.clone(), stored_name(&self.source, self.source.name()));
         self.retry_store(stop, "read positions", || store.positions(&name)).await
     }
 
