@@ -3,7 +3,7 @@
 //! A nested transaction of SeaORM ends the wrong level if it is dropped in its `begin`, or while another statement runs. A
 //! savepoint in raw SQL has no `Drop`, so nothing undoes a cancelled save. Instead, a guard in the database fails the COMMIT until
 //! the savepoint has ended. Rolling back the transaction, or a savepoint around the save, removes the guard too. MySQL has no
-//! guard, so a cancelled save is only logged there.
+//! guard, and neither has SQLite without foreign keys, so a cancelled save is only logged there.
 
 use super::{is_executor, is_plain_transaction, is_save, savepoint, scope};
 use crate::{
@@ -51,7 +51,7 @@ pub(crate) struct CommitGuard {
 
 impl Drop for CommitGuard {
     fn drop(&mut self) {
-        let (is_open, is_guarded) = (*self.is_open.get_mut(), self.sql != GuardSql::MySql);
+        let (is_open, is_guarded) = (*self.is_open.get_mut(), self.sql.has_guard());
         if !(is_open && is_guarded) {
             GUARD_NUMBERS.lock().free.push(self.number);
         }
@@ -67,7 +67,7 @@ impl Drop for CommitGuard {
 /// The result of [`CommitGuard::arm`].
 pub(crate) enum Arming {
     Armed(CommitGuard),
-    /// The connection is no plain transaction, or SQLite checks no foreign keys, or MySQL can't tell it from a pool.
+    /// The connection is no plain transaction, or MySQL can't tell it from a pool.
     Unavailable,
     /// The connection is an executor that holds a pool.
     Pool,
@@ -98,9 +98,21 @@ impl CommitGuard {
                 return Ok(Arming::Unavailable);
             }
         }
+        match Self::open(db, sql, name).await? {
+            Arming::Unavailable => {
+                // Only a guard would refuse a release that commits.
+                savepoint::require_open(db).await?;
+                Self::open(db, GuardSql::SqliteWithoutForeignKeys, name).await
+            }
+            arming => Ok(arming),
+        }
+    }
+
+    /// Creates the savepoint, unless its guard turns out to have no effect.
+    async fn open<C: ConnectionTrait>(db: &C, sql: GuardSql, name: &'static str) -> Result<Arming, DbErr> {
         let number = GUARD_NUMBERS.lock().take();
         // Nothing is written yet, but a guard may exist.
-        let is_open = AtomicBool::new(sql != GuardSql::MySql);
+        let is_open = AtomicBool::new(sql.has_guard());
         let guard = Self { sql, name, number, is_open, is_in_save: is_save::<C>() };
         match db.execute_unprepared(&sql.arm(name, number)).await {
             Ok(result) if is_from_mock(&result) => Ok(Arming::Mock(result)),
@@ -129,7 +141,7 @@ impl CommitGuard {
     /// Undoes the writes of the savepoint, and allows the COMMIT again.
     pub(crate) async fn roll_back(&self, tx: &impl ConnectionTrait) -> Result<(), DbErr> {
         let result = tx.execute_unprepared(&self.sql.roll_back(self.name, self.number)).await;
-        self.is_open.store(result.is_err() && self.sql != GuardSql::MySql, Relaxed);
+        self.is_open.store(result.is_err() && self.sql.has_guard(), Relaxed);
         result.map(drop)
     }
 }

@@ -6,7 +6,8 @@
 //! | SQLite | a temporary row that violates a deferred foreign key |
 //!
 //! MySQL defers no check to the COMMIT, so its savepoint has no guard. A savepoint there replaces an older one of the same name,
-//! so each has a number. It is never released, because that would also remove the savepoints of concurrent saves.
+//! so each has a number. It is never released, because that would also remove the savepoints of concurrent saves. SQLite has no
+//! guard either while `foreign_keys` is off.
 
 use super::{has_no_savepoint, is_invalid_on_sqlite};
 use sea_orm::{DbBackend, DbErr, ExecResult, SqlErr};
@@ -26,6 +27,7 @@ pub(crate) enum GuardSql {
     MySql,
     Postgres,
     Sqlite,
+    SqliteWithoutForeignKeys,
 }
 
 impl GuardSql {
@@ -38,10 +40,15 @@ impl GuardSql {
         }
     }
 
+    pub(crate) fn has_guard(self) -> bool {
+        matches!(self, Self::Postgres | Self::Sqlite)
+    }
+
     /// Creates the savepoint and the guard with this positive number, in one request.
     pub(crate) fn arm(self, name: &str, number: u64) -> String {
         match self {
             Self::MySql => format!("{REQUIRE_TRANSACTION}; SAVEPOINT {name}_{number}"),
+            Self::SqliteWithoutForeignKeys => format!("SAVEPOINT {name}"),
             // The function keeps the planner from evaluating the cast.
             Self::Postgres => format!(
                 "SAVEPOINT {name}; DECLARE outbox_guard_{number} CURSOR WITH HOLD FOR \
@@ -71,6 +78,7 @@ impl GuardSql {
     pub(crate) fn release(self, name: &str, number: u64) -> String {
         match self {
             Self::MySql => REQUIRE_TRANSACTION.to_owned(),
+            Self::SqliteWithoutForeignKeys => format!("RELEASE SAVEPOINT {name}"),
             Self::Postgres => format!("RELEASE SAVEPOINT {name}; CLOSE outbox_guard_{number}"),
             Self::Sqlite => format!(
                 "RELEASE SAVEPOINT {name}; DELETE FROM temp.outbox_unfinished_saves WHERE id = {number}"
@@ -82,7 +90,7 @@ impl GuardSql {
     pub(crate) fn roll_back(self, name: &str, number: u64) -> String {
         match self {
             Self::MySql => format!("ROLLBACK TO SAVEPOINT {name}_{number}"),
-            Self::Postgres | Self::Sqlite => {
+            Self::Postgres | Self::Sqlite | Self::SqliteWithoutForeignKeys => {
                 format!("ROLLBACK TO SAVEPOINT {name}; RELEASE SAVEPOINT {name}")
             }
         }
@@ -95,7 +103,7 @@ impl GuardSql {
             // Both are equal during the first statement of a transaction.
             Self::Postgres => "SELECT WHERE transaction_timestamp() <> statement_timestamp()",
             // A transaction rejects this setting, and the temporary database ignores it.
-            Self::Sqlite => "PRAGMA temp.synchronous = OFF",
+            Self::Sqlite | Self::SqliteWithoutForeignKeys => "PRAGMA temp.synchronous = OFF",
         }
     }
 
@@ -105,7 +113,7 @@ impl GuardSql {
             (Self::Postgres, Ok(result)) => Ok(result.rows_affected() == 1),
             (Self::MySql, Ok(_)) => Ok(true),
             (Self::MySql, Err(error)) if has_no_savepoint(&error) => Ok(false),
-            (Self::Sqlite, Ok(_)) => Ok(false),
+            (Self::Sqlite | Self::SqliteWithoutForeignKeys, Ok(_)) => Ok(false),
             (_, Err(error)) if is_invalid_on_sqlite(&error) => Ok(true),
             (_, Err(error)) => Err(error),
         }

@@ -46,7 +46,7 @@ for_each_database! {
     a_handler_that_cancels_a_save_is_retried on [sqlite, postgres],
     a_save_that_is_repeated_after_its_cancellation_is_not_lost on [sqlite, postgres],
     a_cancelled_save_hides_no_rollback_of_an_earlier_one on [sqlite, postgres],
-    without_foreign_keys_a_cancelled_save_is_undone on [sqlite],
+    without_foreign_keys_a_cancelled_save_is_logged_and_harms_no_later_request on [sqlite],
     a_save_waits_for_another_writer on [sqlite],
     seaorm_alone_loses_writes_after_a_dropped_savepoint,
 }
@@ -115,6 +115,11 @@ async fn a_save_is_cancelled_while_a_stream_is_open(database: &TestDatabase) {
 async fn a_dropped_request_loses_no_later_write(database: &TestDatabase) {
     save_forms::create_table(&database.db).await;
     let db = connect(&database.url, 1).await;
+    drop_a_request_during_a_stream(database, &db).await;
+    db.close().await.unwrap();
+}
+
+async fn drop_a_request_during_a_stream(database: &TestDatabase, db: &DatabaseConnection) {
     let tx = db.begin().await.unwrap();
     let mut save = Box::pin(stuck().insert(&tx));
     until_stuck(&mut save).await;
@@ -122,10 +127,9 @@ async fn a_dropped_request_loses_no_later_write(database: &TestDatabase) {
     let dropped = std::panic::catch_unwind(AssertUnwindSafe(|| drop(save)));
     drop(stream);
     drop(tx);
-    assert_usable(database, &db, "later").await;
+    assert_usable(database, db, "later").await;
     assert!(dropped.is_ok());
     assert_eq!(database.count("memos").await, 0);
-    db.close().await.unwrap();
 }
 
 /// The statements are prepared beforehand: MySQL's driver survives no cancellation of that step, with or without a save.
@@ -374,15 +378,25 @@ async fn a_cancelled_save_hides_no_rollback_of_an_earlier_one(database: &TestDat
     db.close().await.unwrap();
 }
 
-async fn without_foreign_keys_a_cancelled_save_is_undone(database: &TestDatabase) {
+async fn without_foreign_keys_a_cancelled_save_is_logged_and_harms_no_later_request(database: &TestDatabase) {
     save_forms::create_table(&database.db).await;
     let db = connect(&database.url, 1).await;
     execute(&db, "PRAGMA foreign_keys = OFF").await;
     let tx = db.begin().await.unwrap();
-    Order::place("before").save(&tx).await.unwrap();
-    until_stuck(stuck().insert(&tx)).await;
+    Order::place("twice").save(&tx).await.unwrap();
+    Order::place("twice").save(&tx).await.unwrap_err();
     tx.commit().await.unwrap();
-    assert_eq!((database.count("memos").await, database.count("outbox").await), (0, 1));
+    assert_eq!((database.count("orders").await, database.count("outbox").await), (1, 1));
+
+    let tx = db.begin().await.unwrap();
+    execute(&tx, "ROLLBACK").await;
+    Order::place("after the end").save(&tx).await.unwrap_err();
+    execute(&tx, "BEGIN").await;
+    tx.rollback().await.unwrap();
+
+    let (log, _guard) = Log::start(Level::WARN);
+    drop_a_request_during_a_stream(database, &db).await;
+    assert_eq!(log.text().matches("a save was cancelled").count(), 1, "{}", log.text());
     db.close().await.unwrap();
 }
 
