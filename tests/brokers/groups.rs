@@ -21,7 +21,7 @@ use rdkafka::{
     Offset, TopicPartitionList,
     consumer::{CommitMode, Consumer},
 };
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 fn member(group: &str, topic: &str) -> Subscription {
     Kafka::new(&KafkaBroker::url()).unwrap().subscribe(&format!("{topic}-{group}"), [topic])
@@ -136,4 +136,14 @@ async fn a_running_member_leaves_a_group_that_has_another_database() {
     .await;
     until("it has left the group", async || assigned(2).is_some()).await;
     consumer.stop().await;
+}
+
+/// The group has no offset for the second partition, as after that was added.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_group_that_has_never_read_a_topic_starts_over() {
+    let (_, topic) = topic("groups::added", 2, &[]).await;
+    reset("mail", &topic, &offset(&topic, 0)).await;
+    let second = BTreeSet::from([format!("{topic}/1")]);
+    assert_eq!(member("mail", &topic).starting_over(second.clone()).await.unwrap(), BTreeSet::new());
+    assert_eq!(member("new", &topic).starting_over(second.clone()).await.unwrap(), second);
 }

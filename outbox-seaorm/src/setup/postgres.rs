@@ -54,7 +54,7 @@ pub(crate) async fn hides_all_events(
     risk: &SetupRisk,
 ) -> Result<bool, DbErr> {
     Ok((risk.code(), risk.severity()) == ("row-security", RiskSeverity::Error)
-        && risk.problem().contains(&target.quoted("outbox"))
+        && risk.subject().ends_with("outbox")
         && target.finds(sql::ALL_HIDDEN).await?)
 }
 

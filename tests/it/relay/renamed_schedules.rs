@@ -66,12 +66,15 @@ async fn a_renamed_schedule_is_refused_until_its_stored_occurrence_is_skipped(da
     accepted.test_relay(&database.db).await.unwrap();
 
     store.skip(RowId(1), "ann", None).await.unwrap();
-    let new = options("reports.new", NIGHT, "sales").start(&database.db).await.unwrap();
+    let start = async || options("reports.new", NIGHT, "sales").start(&database.db).await.unwrap();
+    let replicas = tokio::join!(start(), start());
     until("it is stored", async || store.schedule_cursors().await.unwrap().len() == 2).await;
-    new.shutdown().await.unwrap();
+    tokio::try_join!(replicas.0.shutdown(), replicas.1.shutdown()).unwrap();
     assert_eq!(database.count("outbox WHERE finished_at IS NULL").await, 1);
-    // A rollback stores no second occurrence for that night.
-    options("reports.old", NIGHT, "sales").test_relay(&database.db).await.unwrap();
+
+    // After a rollback, that night still has the occurrence of the new name, and no second one.
+    relay(&store, "shop", with(Router::builder(), "reports.old", NIGHT, "sales")).pass().await.unwrap();
+    assert_eq!(database.count("outbox WHERE finished_at IS NULL").await, 1);
 }
 
 async fn other_schedules_start_alongside_a_stored_occurrence(database: &TestDatabase) {

@@ -206,6 +206,10 @@ async fn row_security_on_any_table_is_a_risk_until_the_printed_policies_exist(da
     let (db, worker) = (logins.connect("relay").await, || worker().without_migration());
     let expected: Vec<_> = tables.iter().map(|table| format!("row-security:{table}")).collect();
     assert_eq!(risks(worker(), &db).await, expected);
+    let assembled =
+        Relay::new(SeaOrmStore::new(db.clone()), Router::builder().discover_only([]).build().unwrap());
+    let error = assembled.pass().await.unwrap_err().to_string();
+    assert!(expected.iter().all(|risk| error.contains(risk)), "{error}");
     assert_eq!(
         risks(worker().accept_risk("row-security:*"), &db).await.len(),
         4,
