@@ -294,11 +294,11 @@ async fn a_database_that_is_ahead_of_a_restored_topic_skips_no_message() {
     assert_eq!((service.numbers(), service.jumps()), ((0..8).collect(), vec![(3, 0, 0)]));
 }
 
-/// The name of the group alone would exceed the column of a position's name.
+/// The name of the group alone would exceed the column of a position's name on MySQL.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_with_a_long_name_gets_exactly_its_lost_events() {
     let topic = format!("{:x<210}", unique_name("restores::long"));
-    let database = TestDatabase::ready(Backend::Postgres, "restores::long").await;
+    let database = TestDatabase::ready(Backend::MySql, "restores::long").await;
     let tables = Tables::new(&database);
     let broker = KafkaBroker::connect(&KafkaBroker::url()).await;
     broker.delete(&topic).await;
