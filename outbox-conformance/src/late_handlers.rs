@@ -122,24 +122,27 @@ pub async fn a_catch_up_until_the_deploy_names_the_events_that_the_old_build_had
     assert_eq!(calls.take(), [4, 1]);
 }
 
-/// The catch-up passes event 1, which has no key, and waits for event 2. The old build finishes both without the handler.
+/// The old build has claimed events 2 and 3. A catch-up passes 2, which has no key, and waits for 3.
 pub async fn a_catch_up_names_the_events_that_the_old_build_is_still_running(subject: &impl Subject) {
     let (store, calls) = (subject.store(), Calls::default());
+    let [acme, globex] = ["acme", "globex"].map(|tenant| HeaderFilter::new("tenant", tenant));
+    subject.append(&[placed_for("globex", 1)]).await;
     run(subject, old_build()).await;
-    let claimed = subject.append(&[placed(1), placed_for("acme", 2)]).await;
+    let claimed = subject.append(&[placed(2).with_header("tenant", "acme"), placed_for("acme", 3)]).await;
     let request = request(9, at(0));
     store.claim(&request).await.unwrap();
     let ordered = store.claim_ordered(&request, BESIDE).await.unwrap().rows;
     run(subject, calls.new_build()).await;
-    let named = count(subject, everything()).await.left_out.rows;
-    assert_eq!(named, [(claimed[0], Omission::Unrecorded)]);
+    let mut of_tenant = everything();
+    of_tenant.header = Some(&acme);
+    let named = catch_up(subject, of_tenant).await.unwrap().left_out.rows;
+    assert_eq!(named, [(claimed[0], Omission::Unrecorded), (claimed[1], Omission::Unrecorded)]);
 
-    // It selects nothing, but opens the handler's queue.
-    let mut empty = everything();
-    empty.until = Some(DateTime::UNIX_EPOCH);
-    catch_up(subject, empty).await.unwrap();
+    // It opens the handler's queue.
+    of_tenant.header = Some(&globex);
+    assert!(catch_up(subject, of_tenant).await.unwrap().is_complete());
     let mut job = Job::new(COUNT, DateTime::UNIX_EPOCH, "ann");
-    job.skips_repeats = true;
+    (job.header, job.skips_repeats) = (Some(acme), true);
     let mut step = Step::new(job, &store.control(None).await.unwrap(), None);
     store.catch_up_step(&mut step).await.unwrap();
     assert_eq!((step.reached, step.job.left_out), (Reached::EndOfRound, 1));

@@ -405,13 +405,13 @@ impl Step {
             && self.selects(row)
     }
 
-    /// Whether a row in doubt is no candidate: `until` leaves it out as a repeat, or it is still claimed, and has no key to wait for.
+    /// Whether a row in doubt is no candidate: `until` leaves it out as a repeat, or it is still claimed, and this step doesn't wait for it.
     fn may_be_missed(&self, row: &PastRow) -> bool {
         let is_left_out = match self.job.until.zip(self.subscribed.get(&row.event)) {
             Some((until, at)) => {
                 (row.due_at.min(at.start - TimeDelta::microseconds(1))..at.start).contains(&until)
             }
-            None => row.state == Past::Leased && row.key.is_none(),
+            None => row.state == Past::Leased && (row.key.is_none() || self.dry_run),
         };
         is_left_out && self.is_in_doubt(row)
     }
