@@ -138,7 +138,7 @@ async fn a_running_member_leaves_a_group_that_has_another_database() {
     consumer.stop().await;
 }
 
-/// The group has no offset for the second partition, as after that was added.
+/// The group has no offset for the second partition, as if that partition had just been added.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_a_group_that_has_never_read_a_topic_starts_over() {
     let (_, topic) = topic("groups::added", 2, &[]).await;

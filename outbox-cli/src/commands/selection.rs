@@ -30,7 +30,7 @@ pub(super) struct Selection {
     pub(super) has_more: bool,
     /// The number of rows that the filter has left out because their history has an uncertain handler.
     pub(super) uncertain: u64,
-    /// The rows that a replay takes before the turn of their ids.
+    /// The selected rows that are failed replays, which a replay sorts by their events instead of their ids.
     pub(super) order: ReplayOrder,
     /// The cursor that finds the rows again.
     again: Option<Matches>,

@@ -13,9 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The failed replays among the dead letters that a command replays.
 #[derive(Clone, Debug, Default)]
 pub struct ReplayOrder {
-    /// The first row of each one's message.
+    /// The first row of each failed replay's message.
     first_rows: BTreeMap<RowId, RowId>,
-    /// Those that no batch has had yet, by the places of their first rows.
+    /// The failed replays that are in no batch yet, sorted by their first rows.
     waiting: BTreeSet<((bool, u64), RowId)>,
 }
 
@@ -46,8 +46,8 @@ impl ReplayOrder {
         Ok(())
     }
 
-    /// Sorts the next batch of a command, oldest event first. It adds the failed replays whose events are older than its newest, and
-    /// leaves out those that an earlier batch has had.
+    /// Sorts the next batch of a command, oldest event first. It adds the failed replays of events that precede the batch's newest
+    /// event, and removes the failed replays that an earlier batch contained.
     pub fn arrange(&mut self, mut ids: Vec<RowId>) -> Vec<RowId> {
         let place = |id: &RowId| list_order(*self.first_rows.get(id).unwrap_or(id));
         let newest = ids.iter().map(place).max().unwrap_or_default();

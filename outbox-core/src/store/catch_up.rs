@@ -405,7 +405,7 @@ impl Step {
             && self.selects(row)
     }
 
-    /// Whether a row in doubt is no candidate: `until` leaves it out as a repeat, or it is still claimed, and this step doesn't wait for it.
+    /// Whether the step omits a row in doubt: `until` excludes the row, or the row is claimed and the step doesn't wait for it.
     fn may_be_missed(&self, row: &PastRow) -> bool {
         let is_left_out = match self.job.until.zip(self.subscribed.get(&row.event)) {
             Some((until, at)) => {

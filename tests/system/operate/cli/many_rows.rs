@@ -168,7 +168,7 @@ async fn the_console_skips_and_retries_all_matches_in_steps(database: &TestDatab
     assert_eq!(database.count(unconfirmed).await, 2, "events that began to match later stay");
 }
 
-/// Relays start each batch at once, so the replays have to be stored in the order of their events.
+/// Relays start each batch immediately, so the replays have to be stored in the order of their events.
 async fn failed_replays_are_replayed_in_the_turn_of_their_events(database: &TestDatabase) {
     incident(database).await;
     execute(database, "UPDATE outbox SET ordering_key = 'shop', ordered = true").await;
