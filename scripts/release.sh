@@ -71,6 +71,8 @@ build() { # [RELEASE PROGRAM…]
     mkdir -p "$member"
     manifest "$release" "$program" >"$member/Cargo.toml"
     cp -p tests/upgrades/programs/*.rs "$member"
+    # A release has its own version of a file if the two builds share no name for its job.
+    [ ! -d "tests/upgrades/releases/$release/programs" ] || cp -p "tests/upgrades/releases/$release/programs"/*.rs "$member"
   done
   cargo build --manifest-path "$services/workspace/Cargo.toml" --workspace --example "*-$release"
   # Relays tell programs apart by the name of the file.

@@ -37,7 +37,7 @@ export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-1}
 
 # These modules test logic above the store, whose statements the conformance suite checks on each database. So `rest` runs them
 # only on SQLite. None of their tests may be declared for servers alone.
-on_sqlite='consume::(consumer|local|shared_tables)|event|handler::(at_most_once|sets)|testing|workers'
+on_sqlite='consume::(consumer|local|shared_tables)|event|handler::(steps::without_ask|sets)|testing|workers'
 on_sqlite+='|operate::(archive|observe|one_customer|repairs|doctor::(delivery|handlers))'
 on_sqlite+='|operate::cli::(actions|catch_up_repeats|deliveries|handlers|history|inspect|replay|skip_hints|uncertain)'
 on_sqlite+='|relay::(deploy|idle|independent|rates|tenants)'

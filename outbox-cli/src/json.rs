@@ -217,6 +217,7 @@ pub(crate) fn catch_up(report: &CatchUpReport, request: &CatchUp<'_>, dry_run: b
         "busy_keys": report.busy_keys,
         "newer_keys": report.newer_keys,
         "waiting_keys": report.waiting_keys,
+        "calls": report.calls.lines(),
         "left_out": report.left_out.count,
         "left_out_rows": report.left_out.rows.iter().map(|(id, why)| json!({ "id": id.to_string(), "reason": why.as_str() })).collect::<Vec<_>>(),
     })

@@ -154,9 +154,7 @@ pub async fn a_row_that_is_uncertain_for_any_handler_is_left_out_of_a_plan(subje
         (&[("handler", MAIL), ("class", "uncertain")], &[]),
         (&[("handler", SMS), ("class", "uncertain")], &ids[1..]),
     ] {
-        let mut filter = filter(conditions);
-        filter.exclude_uncertain();
-        let plan = ReplayPlan::find(subject.store(), &filter, 9).await.unwrap();
+        let plan = ReplayPlan::find(subject.store(), &filter(conditions), 9).await.unwrap();
         assert_eq!(plan.rows().iter().map(|row| row.id).collect::<Vec<_>>(), expected, "{conditions:?}");
     }
     let terminal = found(subject, &filter(&[("handler", MAIL), ("class", "terminal")]), false).await;

@@ -10,7 +10,7 @@ use crate::{
 };
 use chrono::DateTime;
 use outbox_core::{
-    AtMostOnce, Envelope, EventName, OutboxEvent, OutboxOperator, OutboxStore, RouterBuilder,
+    Envelope, EventName, OutboxEvent, OutboxOperator, OutboxStore, RouterBuilder,
     operate::{
         CatchUp, CatchUpReport, Effect, EffectState, HandlerState, HeaderFilter, Omission, OperateError,
         Pause,
@@ -325,8 +325,8 @@ pub async fn an_event_for_other_receivers_keeps_no_earlier_one_from_a_handler(su
 pub async fn a_crash_gives_a_handler_no_added_event_after_a_later_one(subject: &impl Subject) {
     let (store, calls) = (subject.store(), Calls::default());
     let (old, new) = (calls.clone(), calls.clone());
-    let old = move |event: OrderPlaced, _: AtMostOnce| old.record(OrderEvent::Placed(event));
-    let new = move |event: OrderEvent, _: AtMostOnce| new.record(event);
+    let old = move |event: OrderPlaced, _: outbox_core::Step| old.record(OrderEvent::Placed(event));
+    let new = move |event: OrderEvent, _: outbox_core::Step| new.record(event);
     run(subject, old_build().on(COUNT, old)).await;
     let events = |tenant, first: i32| {
         [shipped_for(tenant, first), shipped_for(tenant, first + 1), placed_for(tenant, first + 2)]
@@ -338,7 +338,7 @@ pub async fn a_crash_gives_a_handler_no_added_event_after_a_later_one(subject: &
     let mut rows = store.claim_ordered(&request, BESIDE).await.unwrap().rows;
     assert_eq!(rows.len(), 9);
 
-    // `AtMostOnce` leaves a record of its call, and `Tx` the progress of its row.
+    // A `Step` leaves a record of its call, and `Tx` the progress of its row.
     let mut call = Effect::started(COUNT, 0, chrono::Utc::now());
     call.state = EffectState::Done;
     let change =

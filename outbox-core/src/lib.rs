@@ -88,8 +88,8 @@ pub use event::{
     OrderingPolicy, OutboxEvent, Payload, PayloadSchemas, Unordered, Upcast, registered_events, sensitive,
 };
 pub use handler::{
-    AtMostOnce, Batch, BatchArgument, Call, EventSet, FromMessage, Handler, HandlerError, HandlerFn,
-    MessageContext, Requirement, ResultExt, State, Step, StepCall,
+    Batch, BatchArgument, Call, EventSet, FromMessage, Handler, HandlerError, HandlerFn, MessageContext,
+    Requirement, ResultExt, State, Step, StepCall,
 };
 #[cfg(feature = "opentelemetry")]
 pub use observe::otel;

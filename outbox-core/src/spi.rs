@@ -12,7 +12,7 @@ pub use crate::{
     },
     handler::{
         BatchArguments, Canceller, Deadline, DeadlinePause, Dispatch, Finish, HandledRow, HandlerFuture,
-        HandlerOutput, States, TransactionCheck, Verdict, Verdicts,
+        HandlerOutput, States, Verdict, Verdicts,
     },
     mask::mask,
     observe::{
@@ -23,6 +23,7 @@ pub use crate::{
     operate::{
         allowed::{Refusal, RowState},
         both_tables::{candidates_of_both, list_among_both, list_both, only_for_events, shown_effects},
+        calls::{AffectedCalls, CallAction},
         cause::{MaskValues, cause_of},
         dead_groups::{DeadGroup, DeadGroups},
         errors::{ErrorFilter, ErrorScope, LastFailure, RowErrors},

@@ -33,8 +33,7 @@ const LEASE_LOST: &str = "the relay lost the lease of the row, so the handler's 
 /// * If the handler returns `Ok`, the relay adds its progress and its events, and commits. Only the relay with the lease can do that.
 /// * After an error, a panic or a timeout, nothing is stored.
 /// * **After a conflict the handler is called again immediately,** which uses no attempt. So whatever it does
-///   outside the transaction can happen several times. A `Step` returns its stored result then, and a handler with
-///   `AtMostOnce` isn't called again.
+///   outside the transaction can happen several times. A `Step` returns its stored result then.
 /// * The server ends a transaction after a minute, unless you raise its `transactionLifetimeLimitSeconds`.
 pub struct Tx(Arc<CallState>);
 

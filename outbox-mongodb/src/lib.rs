@@ -32,14 +32,14 @@ pub use outbox_core::otel;
 #[cfg(feature = "testing")]
 pub use outbox_core::testing;
 pub use outbox_core::{
-    Appendable, Archive, AtMostOnce, Batch, BatchArgument, Call, CircuitPolicy, CodeLocation, ConfigError,
-    DeadLetter, DecodeError, DueTime, Envelope, ErrorClass, EventDescriptor, EventError, EventMetadata,
-    EventName, FromMessage, Handler, HandlerError, HandlerFn, HealthStatus, InvalidEventName, Lag,
-    MessageContext, MessageId, Monitor, OrderingPolicy, OutboxOperator, OutboxRow, OutboxStore, OutboxTools,
-    PassReport, Payload, PayloadSchemas, Raisable, Relay, RelayConfig, RelayError, RelayHandle, RelayHealth,
-    Requirement, ResultExt, Retention, RetryPolicy, RiskSeverity, Router, RouterBuilder, RouterError,
-    RouterErrors, RowId, Scheduled, SetupRisk, SetupRisks, State, Status, Step, StepCall, StoreError,
-    StoreErrorKind, UnknownValue, Unordered, Upcast, consume, doctor, observe, operate,
+    Appendable, Archive, Batch, BatchArgument, Call, CircuitPolicy, CodeLocation, ConfigError, DeadLetter,
+    DecodeError, DueTime, Envelope, ErrorClass, EventDescriptor, EventError, EventMetadata, EventName,
+    FromMessage, Handler, HandlerError, HandlerFn, HealthStatus, InvalidEventName, Lag, MessageContext,
+    MessageId, Monitor, OrderingPolicy, OutboxOperator, OutboxRow, OutboxStore, OutboxTools, PassReport,
+    Payload, PayloadSchemas, Raisable, Relay, RelayConfig, RelayError, RelayHandle, RelayHealth, Requirement,
+    ResultExt, Retention, RetryPolicy, RiskSeverity, Router, RouterBuilder, RouterError, RouterErrors, RowId,
+    Scheduled, SetupRisk, SetupRisks, State, Status, Step, StepCall, StoreError, StoreErrorKind,
+    UnknownValue, Unordered, Upcast, consume, doctor, observe, operate,
     publish::{self, Publication},
     registered_events, sensitive, stop_signal, trace, wake_relays,
 };

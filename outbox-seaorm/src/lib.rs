@@ -87,7 +87,7 @@
 //! | [`append`], [`OutboxTransaction`] | store events in a transaction with other queries |
 //! | [`handler`], [`State`], [`MessageContext`], [`HandlerError`] | handle an event |
 //! | [`EventSet`](macro@EventSet), [`Batch`] | handle several types of events, or many events in one call |
-//! | [`Tx`], [`Step`], [`AtMostOnce`] | a handler whose changes happen exactly once, or whose call to a provider never repeats |
+//! | [`Tx`], [`Step`] | a handler whose changes happen exactly once, or whose call to a provider never repeats |
 //! | [`start()`], [`StartOptions`], [`RelayConfig`], [`RouterBuilder`] | create the tables, and run the handlers |
 //! | [`Publication`] | sends events to a message broker |
 //!
@@ -166,8 +166,8 @@ pub use outbox_core::__private::{EventSet, OutboxEvent};
 #[cfg(feature = "opentelemetry")]
 pub use outbox_core::otel;
 pub use outbox_core::{
-    AtMostOnce, Batch, EventBuffer, HandlerError, MessageContext, MessageId, RelayConfig, RelayHandle,
-    ResultExt, RetryPolicy, RouterBuilder, Scheduled, State, Step, StepCall, consume, observe, operate,
+    Batch, EventBuffer, HandlerError, MessageContext, MessageId, RelayConfig, RelayHandle, ResultExt,
+    RetryPolicy, RouterBuilder, Scheduled, State, Step, StepCall, consume, observe, operate,
     publish::{self, Publication},
     sensitive, stop_signal, trace, wake_relays,
 };

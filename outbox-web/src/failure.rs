@@ -91,7 +91,7 @@ impl From<OperateError> for Failure {
             OperateError::NotFound(id) if id.is_delivery() => Self::new(
                 StatusCode::NOT_FOUND,
                 format!("Delivery {id} does not exist"),
-                "A delivery is deleted when its handler succeeds at the first attempt, or is retired. Others are purged later.",
+                "A delivery is deleted when “Send again” or a catch-up replaces it, when its handler is retired or succeeds at the first attempt, and by a purge. The page of its event shows the outcome.",
             ),
             OperateError::NotFound(id) => Self::new(
                 StatusCode::NOT_FOUND,

@@ -2,8 +2,8 @@
 
 use chrono::{DateTime, Utc};
 use outbox_core::{
-    EventName, OutboxTools,
-    operate::{ListFilter, Signals, StateFilter},
+    ErrorClass, EventName, OutboxTools, StoreError,
+    operate::{EventSignals, ListFilter, Signals, StateFilter},
     spi::{DeadGroup, DeadGroups},
 };
 use std::{
@@ -21,7 +21,8 @@ const MAX_HANDLERS: usize = 2;
 
 #[derive(Clone, Debug)]
 pub(crate) struct MainCauses {
-    /// The largest groups of different handlers among the newest page of dead letters, with their counts.
+    /// The largest groups of different handlers, with their counts: first among the newest page of uncertain dead letters, and then
+    /// among the newest page of the others.
     pub(crate) groups: Vec<(DeadGroup, u64)>,
     pub(crate) is_complete: bool,
     /// The number of dead letters and the time of the last one. The groups are read again when either changes.
@@ -37,7 +38,7 @@ pub(crate) async fn read(
     mut earlier: CausesByEvent,
 ) -> CausesByEvent {
     let mut events: Vec<_> = signals.events.iter().filter(|event| event.dead_letters() > 0).collect();
-    events.sort_by_key(|event| Reverse(event.dead_letters()));
+    events.sort_by_key(|event| (!has_uncertain(event), Reverse(event.dead_letters())));
     let started = Instant::now();
     let mut queries = 0;
     let mut all = CausesByEvent::new();
@@ -48,16 +49,33 @@ pub(crate) async fn read(
             all.insert(name, causes);
         } else if queries < MAX_READ_EVENTS && started.elapsed() < READ_TIMEOUT {
             queries += 1;
-            let filter = ListFilter::of_event(&name, StateFilter::Replayable);
-            let Ok(found) = DeadGroups::find(store, &filter, &signals.handlers, |_| false).await else {
-                continue;
-            };
-            let mut handlers = BTreeSet::new();
-            let largest =
-                found.largest_first().into_iter().filter(|(group, _)| handlers.insert(&group.handler));
-            let groups = largest.take(MAX_HANDLERS).map(|(group, count)| (group.clone(), count)).collect();
-            all.insert(name, MainCauses { groups, is_complete: found.is_complete, read_for });
+            if let Ok((groups, is_complete)) = groups_of(store, signals, event).await {
+                all.insert(name, MainCauses { groups, is_complete, read_for });
+            }
         }
     }
     all
+}
+
+pub(crate) fn has_uncertain(event: &EventSignals) -> bool {
+    event.dead.contains_key(&ErrorClass::Uncertain)
+}
+
+/// Returns the groups for an event's card, and whether all of its dead letters were read.
+async fn groups_of(
+    store: &dyn OutboxTools,
+    signals: &Signals,
+    event: &EventSignals,
+) -> Result<(Vec<(DeadGroup, u64)>, bool), StoreError> {
+    let mut filter = ListFilter::of_event(&event.event_name(), StateFilter::Replayable);
+    let uncertain = has_uncertain(event).then(|| filter.exclude_uncertain());
+    let (mut groups, mut is_complete) = (Vec::new(), true);
+    for filter in uncertain.iter().chain([&filter]) {
+        let found = DeadGroups::find(store, filter, &signals.handlers, |_| false).await?;
+        let mut handlers = BTreeSet::new();
+        let largest = found.largest_first().into_iter().filter(|(group, _)| handlers.insert(&group.handler));
+        groups.extend(largest.take(MAX_HANDLERS).map(|(group, count)| (group.clone(), count)));
+        is_complete &= found.is_complete;
+    }
+    Ok((groups, is_complete))
 }

@@ -11,7 +11,7 @@ use outbox_conformance::{
     wait::until,
 };
 use outbox_mongodb::{
-    AtMostOnce, ErrorClass, OutboxOperator, RelayConfig, RetryPolicy, Router, State, Status, prelude::*,
+    ErrorClass, OutboxOperator, RelayConfig, RetryPolicy, Router, State, Status, prelude::*,
 };
 use outbox_tests::{command::outbox_on_mongodb, running::fast};
 use std::{
@@ -138,12 +138,14 @@ async fn a_change_stream_wakes_the_relay() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_call_with_at_most_once_is_repeated_only_after_a_replay() {
+async fn a_call_without_a_result_is_repeated_only_after_a_replay() {
     let (mongo, calls) = (Mongo::new().await, Arc::new(AtomicU32::new(0)));
-    let charge = async |_: OrderPlaced, once: AtMostOnce, State(calls): State<Arc<AtomicU32>>| {
-        assert!(calls.fetch_add(1, SeqCst) > 0, "the first call is cut short");
-        once.receipt("$paid");
-        Ok::<_, HandlerError>(())
+    let charge = async |_: OrderPlaced, step: Step, State(calls): State<Arc<AtomicU32>>| {
+        let call = async |_| {
+            assert!(calls.fetch_add(1, SeqCst) > 0, "the first call is cut short");
+            Ok::<_, HandlerError>(())
+        };
+        step.once(call).await
     };
     let id = mongo.append(&[placed(1)]).await[0];
     let router = Router::builder().state(calls.clone()).on("bank.charge", charge);
@@ -158,7 +160,7 @@ async fn a_call_with_at_most_once_is_repeated_only_after_a_replay() {
     mongo.until_drained().await;
     relay.stop().await;
     let effects = mongo.store.show(new, false).await.unwrap().effects;
-    assert_eq!((effects[0].receipt.as_deref(), calls.load(SeqCst)), (Some("$paid"), 2));
+    assert_eq!((effects[0].label(), calls.load(SeqCst)), ("done", 2));
     mongo.drop().await;
 }
 

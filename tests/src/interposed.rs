@@ -48,6 +48,7 @@ pub enum Asked<'a> {
     Control,
     UpdateRegistry,
     TakePermits,
+    ChangeEffect,
 }
 
 impl Asked<'_> {
@@ -72,6 +73,7 @@ impl Asked<'_> {
             Self::Control => "control",
             Self::UpdateRegistry => "update-registry",
             Self::TakePermits => "take-permits",
+            Self::ChangeEffect => "change-effect",
         }
     }
 }
@@ -260,7 +262,7 @@ impl<S: OutboxStore> OutboxStore for Interposed<S> {
         &self,
         change: &outbox_core::spi::EffectChange<'_>,
     ) -> Result<Option<outbox_core::operate::Effect>, StoreError> {
-        self.store.change_effect(change).await
+        self.ask(Asked::ChangeEffect).await?.change_effect(change).await
     }
 
     async fn catch_up_step(&self, step: &mut outbox_core::spi::catch_up::Step) -> Result<(), StoreError> {

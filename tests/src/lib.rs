@@ -31,6 +31,7 @@ pub mod statements;
 pub mod subject;
 pub mod test_clock;
 pub mod troubles;
+pub mod unfinished_calls;
 pub mod wire;
 
 pub use outbox_conformance::{events, wait};

@@ -17,7 +17,7 @@ const HANDLERS: [(&str, bool); 5] = [
     ("book", false),   // ordinary, with `Tx`
     ("mail", true),    // ordinary
     ("crm", true),     // independent
-    ("pay", false),    // independent, with `AtMostOnce`
+    ("pay", false),    // independent, with a `Step`; in 0.2.0, with `AtMostOnce`
     ("ledger", false), // batches with `Tx`, some of which fail at first
 ];
 

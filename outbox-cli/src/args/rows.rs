@@ -122,7 +122,10 @@ pub(crate) struct Replay {
     /// Replay all dead letters, except those of class uncertain
     #[arg(long)]
     pub(crate) all: bool,
-    /// With IDs: also repeat calls that have a stored result, or whose provider would be asked
+    /// Allow the replay to repeat calls that are uncertain
+    #[arg(long)]
+    pub(crate) call_again: bool,
+    /// With IDs: like --call-again, and also repeat calls that have a stored result, or whose provider would be asked
     #[arg(long)]
     pub(crate) repeat_calls: bool,
     /// List matching dead letters without replaying them
@@ -175,6 +178,9 @@ pub(crate) struct ProcessAgain {
     /// Row IDs
     #[arg(required = true, value_name = "ID", allow_negative_numbers = true)]
     pub(crate) ids: Vec<i64>,
+    /// Allow the new event to repeat the calls of steps, and calls that are uncertain
+    #[arg(long)]
+    pub(crate) call_again: bool,
     #[command(flatten)]
     pub(crate) operator: Operator,
     /// Skip the confirmation prompt

@@ -87,6 +87,7 @@ fn remarks(args: &args::CatchUp, report: &CatchUpReport) -> String {
             "{condition} runs again for those that it has already handled, which repeats their effects, also with `Tx`."
         ));
     }
+    lines.extend(report.calls.lines());
     if !report.newer_keys.is_empty() {
         let keys = key_list(&report.newer_keys);
         lines.push(format!(

@@ -60,7 +60,7 @@ async fn erase(
         let wait =
             format!("\nIt also deletes the events that handlers finish within {}.", span(request.wait));
         context.console.confirm(&format!(
-            "In {}, this deletes {}.\nIt includes their deliveries, failed attempts and receipts, and archives nothing.{}",
+            "In {}, this deletes {}.\nIt includes their deliveries, failed attempts and recorded calls, and archives nothing.{}",
             context.target.url,
             events(args, &counted),
             if waits { &wait } else { "" }

@@ -21,7 +21,6 @@ mod selection;
 mod show;
 mod skip;
 mod status;
-mod uncertain;
 #[cfg(feature = "web")]
 mod web;
 

@@ -3,7 +3,6 @@
 use super::{
     Context, filter, operator_name, repair,
     selection::{self, Counter, row_ids},
-    uncertain::{self, CallNotes},
 };
 use crate::{
     args,
@@ -11,8 +10,9 @@ use crate::{
     table::count,
 };
 use outbox_core::{
+    ErrorClass,
     operate::{ListFilter, OperateError, Repair, Repeat, StateFilter},
-    spi::{ReplayOrder, RowState},
+    spi::{CallAction, ReplayOrder, RowState},
 };
 
 /// Requires exactly one of ids, filters and `--all`, so that nobody replays everything by accident.
@@ -49,20 +49,13 @@ pub(super) async fn run(context: &mut Context<'_>, args: &args::Replay) -> Resul
 
     let mut order = ReplayOrder::default();
     let ids = order.arrange(row_ids(&args.ids));
-    let selected = selection::of_ids(context, &ids, RowState::replay).await;
-    match &selected {
-        Ok(selected) => {
-            order.add(&*context.target.store, &selected.rows).await?;
-            let mut notes = CallNotes::default();
-            notes.add_replayed(context, &selected.rows, repeat).await;
-            notes.print(context, "the replay");
-        }
-        Err(_) if args.dry_run => {}
-        Err(_) => uncertain::warn_of_unread_history(context),
-    }
+    let mut selected = selection::of_ids(context, &ids, RowState::replay).await?;
+    selected.calls.add(&*context.target.store, CallAction::Replay(repeat), &selected.rows).await?;
+    selected.report_calls(context, args.call_again || args.repeat_calls || args.dry_run)?;
     if args.dry_run {
-        return selected?.print(context, "row", "replayed");
+        return selected.print(context, "row", "replayed");
     }
+    order.add(&*context.target.store, &selected.rows).await?;
     repair::of_ids(context, replay, &order.arrange(ids)).await
 }
 
@@ -73,11 +66,11 @@ async fn replay_matching(
 ) -> Result<Exit, Failure> {
     let mut filter = filter::resolve(context, &args.filter).await?;
     filter.state = StateFilter::Replayable;
-    let uncertain = filter.exclude_uncertain();
-    let (mut notes, mut order) = (CallNotes::default(), ReplayOrder::default());
+    let uncertain = (filter.errors.class != Some(ErrorClass::Uncertain)).then(|| filter.exclude_uncertain());
+    let mut order = ReplayOrder::default();
     let mut counter = Counter::new(context, &filter, args.limit).await?;
+    counter.action = Some(CallAction::Replay(Repeat::UncertainCalls));
     while let Some(rows) = counter.next(context).await? {
-        notes.add_replayed(context, &rows, Repeat::UncertainCalls).await;
         order.add(&*context.target.store, &rows).await?;
     }
     let mut selected = counter.finish(context).await?;
@@ -85,7 +78,7 @@ async fn replay_matching(
     if let Some(uncertain) = uncertain {
         report_uncertain(context, &uncertain, args.limit, selected.uncertain).await?;
     }
-    notes.print(context, "the replay");
+    selected.report_calls(context, args.call_again || args.dry_run)?;
 
     if selected.total == 0 {
         context.print(|| "no matching dead letter can be replayed".to_owned(), || selected.json());

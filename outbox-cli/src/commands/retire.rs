@@ -1,11 +1,14 @@
 //! `outbox retire` and `outbox forget`, which end subscriptions.
 
-use super::{Context, operator_name};
+use super::{Context, operator_name, selection::Counter};
 use crate::{
     args::Retire,
     failure::{Exit, Failure},
 };
-use outbox_core::operate::{EventSignals, OperateError, Signals};
+use outbox_core::{
+    operate::{EventSignals, ListFilter, OperateError, Signals, StateFilter},
+    spi::CallAction,
+};
 use serde_json::json;
 
 pub(super) async fn run(context: &mut Context<'_>, args: &Retire) -> Result<Exit, Failure> {
@@ -15,6 +18,7 @@ pub(super) async fn run(context: &mut Context<'_>, args: &Retire) -> Result<Exit
     let control = context.target.store.control(None).await?;
     let id = control.retirable(&args.handler, event)?;
     let what = event.map_or_else(|| args.handler.clone(), |event| format!("{} for {event}", args.handler));
+    report_calls(context, id, event).await?;
     if !args.yes {
         let signals = context.target.store.signals().await?;
         let (_, open) = open_deliveries(&signals, &[id], event);
@@ -43,6 +47,9 @@ pub(super) async fn forget(
     }
     let retired = if retire { control.handlers_only_in(program) } else { Vec::new() };
     let (n, open) = open_deliveries(&context.target.store.signals().await?, &retired, None);
+    for id in &retired {
+        report_calls(context, id, None).await?;
+    }
     if n > 0 && !yes {
         let ids = retired.join(", ");
         let url = &context.target.url;
@@ -63,6 +70,19 @@ pub(super) async fn forget(
     }
     context.print(|| lines.join("\n"), || json!({ "forgotten": program, "retired": retired }));
     Ok(Exit::Success)
+}
+
+/// Prints the unfinished calls of the deliveries that a retirement deletes.
+async fn report_calls(context: &mut Context<'_>, handler: &str, event: Option<&str>) -> Result<(), Failure> {
+    for state in [StateFilter::Live, StateFilter::Replayable] {
+        let mut filter = ListFilter::default();
+        (filter.state, filter.handler, filter.event_type) =
+            (state, Some(handler.into()), event.map(Into::into));
+        let mut counter = Counter::new(context, &filter, None).await?;
+        counter.action = Some(CallAction::Abandon);
+        counter.count(context).await?.report_calls(context, false)?;
+    }
+    Ok(())
 }
 
 /// Counts the unfinished rows and dead letters in the queues of the handlers `ids`, optionally only for the event

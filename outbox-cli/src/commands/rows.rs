@@ -4,7 +4,6 @@ use super::{
     Context, filter, operator_name, repair,
     report::{RowReport, RowResult},
     selection::{self, Counter, row_ids},
-    uncertain,
 };
 use crate::{
     args::{ProcessAgain, Release, RetryNow},
@@ -12,8 +11,8 @@ use crate::{
 };
 use outbox_core::{
     RowId,
-    operate::{OperateError, Repair, StateFilter},
-    spi::RowState,
+    operate::{ListFilter, OperateError, Repair, StateFilter},
+    spi::{CallAction, RowState},
 };
 
 /// Runs `act` on each row in turn, and stops at the first database error. The remaining rows would fail too, each after
@@ -49,9 +48,18 @@ pub(super) async fn process_again(context: &mut Context<'_>, args: &ProcessAgain
     let reason = args.operator.reason.as_deref();
     OperateError::check_texts(&by, reason)?;
     let ids = row_ids(&args.ids);
-    uncertain::warn_of_new_events(context, &ids).await;
+    let mut selected = selection::of_ids(context, &ids, RowState::process_again).await?;
+    for event in selected.rows.iter().filter(|row| !row.id.is_delivery()) {
+        // Its deliveries have the results of independent handlers.
+        let mut filter = ListFilter::default();
+        filter.message_id = Some(event.message_id);
+        let mut rows = selection::of_filter(context, &filter, None).await?.rows;
+        rows.retain(|row| row.id == event.id || row.id.is_delivery());
+        selected.calls.add(&*context.target.store, CallAction::ProcessAgain, &rows).await?;
+    }
+    selected.report_calls(context, args.call_again)?;
     if !args.yes {
-        confirm(context, &ids, "processed again by all handlers, which can repeat their effects").await?;
+        selected.confirm(context, "processed again by all handlers, which can repeat their effects").await?;
     }
     let store = &context.target.store;
     let by = &*by;
@@ -89,14 +97,10 @@ pub(super) async fn retry_now(context: &mut Context<'_>, args: &RetryNow) -> Res
 pub(super) async fn release(context: &mut Context<'_>, args: &Release) -> Result<Exit, Failure> {
     let ids = row_ids(&args.ids);
     if !args.yes {
-        confirm(context, &ids, "released if their lease has expired").await?;
+        let selected = selection::of_ids(context, &ids, |_| Ok(())).await?;
+        selected.confirm(context, "released if their lease has expired").await?;
     }
     let store = &context.target.store;
     let results = for_each_row(&ids, |id| async move { store.release(id).await.map(|()| None) }).await;
     report(context, "released", results).await
-}
-
-/// Shows the rows, whatever their states, and asks for confirmation. Fails if none of them exists.
-pub(super) async fn confirm(context: &mut Context<'_>, ids: &[RowId], action: &str) -> Result<(), Failure> {
-    selection::of_ids(context, ids, |_| Ok(())).await?.confirm(context, action).await
 }

@@ -8,9 +8,12 @@ use crate::{
 };
 use chrono::TimeDelta;
 use outbox_core::{
-    EventName, RowId, Status,
+    EventName, RowId, Status, StoreErrorKind,
     operate::{ListFilter, ListedRow, Matches, OperateError},
-    spi::{MaskValues, ReplayOrder, RowState, delivery::queue_name, rows_by_id, store_rules::Rule},
+    spi::{
+        AffectedCalls, CallAction, MaskValues, ReplayOrder, RowState, delivery::queue_name, rows_by_id,
+        store_rules::Rule,
+    },
 };
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -32,6 +35,8 @@ pub(super) struct Selection {
     pub(super) uncertain: u64,
     /// The selected rows that are failed replays, which a replay sorts by their events instead of their ids.
     pub(super) order: ReplayOrder,
+    /// The calls that the command repeats or abandons.
+    pub(super) calls: AffectedCalls,
     /// The cursor that finds the rows again.
     again: Option<Matches>,
     /// The ids of all rows that a filter has selected.
@@ -64,6 +69,8 @@ pub(super) struct Counter<'a> {
     matches: Matches,
     limit: u64,
     unreadable: u64,
+    /// The action whose effect on calls is examined.
+    pub(super) action: Option<CallAction>,
     selection: Selection,
 }
 
@@ -77,7 +84,14 @@ impl<'a> Counter<'a> {
         let now = context.target.store.clock().await? + TimeDelta::milliseconds(1);
         let matches = Matches::new(filter).at(Some(now)).expecting(limit.unwrap_or(u32::MAX));
         let selection = Selection { again: Some(matches.clone()), ..Selection::default() };
-        Ok(Self { filter, matches, limit: limit.map_or(u64::MAX, u64::from), unreadable: 0, selection })
+        Ok(Self {
+            filter,
+            matches,
+            limit: limit.map_or(u64::MAX, u64::from),
+            unreadable: 0,
+            action: None,
+            selection,
+        })
     }
 
     /// Selects further rows and returns them, or `None` at the end.
@@ -104,6 +118,9 @@ impl<'a> Counter<'a> {
         selection.uncertain += batch.uncertain.len() as u64;
         selection.rows.extend(rows.iter().take(MAX_LISTED_ROWS - selection.rows.len()).cloned());
         selection.tally(&rows);
+        if let Some(action) = self.action {
+            selection.calls.add(&*context.target.store, action, &rows).await?;
+        }
         for row in &rows {
             selection.ids.insert(row.id);
         }
@@ -163,7 +180,9 @@ pub(super) async fn of_ids(context: &Context<'_>, ids: &[RowId], allows: Rule) -
         });
         match allowed {
             Ok(row) => rows.push(row),
-            Err(OperateError::Store(error)) => return Err(error.into()),
+            Err(OperateError::Store(error)) if error.kind() != StoreErrorKind::UnreadableRow => {
+                return Err(error.into());
+            }
             Err(refusal) => selection.refusals.push(refusal.to_string()),
         }
     }
@@ -181,6 +200,17 @@ impl Selection {
                 row.handler.as_ref().map_or_else(|| row.event_name(), |id| queue_name(id, &row.event_name()));
             *self.untried.entry(stored).or_default() += 1;
         }
+    }
+
+    /// Prints the calls that the command repeats or abandons. Fails if it would call again, unless it `may_call_again`.
+    pub(super) fn report_calls(
+        &self,
+        context: &mut Context<'_>,
+        may_call_again: bool,
+    ) -> Result<(), Failure> {
+        self.calls.lines().iter().for_each(|line| context.console.print_error(line));
+        let refusal = "nothing was changed, because an effect could repeat; check each row that calls again, then add --call-again";
+        (may_call_again || !self.calls.calls_again()).ok_or_else(|| Failure::refused(refusal))
     }
 
     fn is_listed(&self) -> bool {

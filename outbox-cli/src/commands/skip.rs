@@ -2,7 +2,6 @@
 
 use super::{
     Context, filter, operator_name, repair,
-    rows::confirm,
     selection::{self, Counter, Selection, row_ids},
 };
 use crate::{
@@ -13,7 +12,7 @@ use crate::{
 use outbox_core::{
     RowId,
     operate::{BlockCause, BlockedKey, ListFilter, ListRequest, OperateError, Repair, StateFilter},
-    spi::{RowState, as_listed, shell},
+    spi::{CallAction, RowState, as_listed, shell},
 };
 use std::collections::BTreeSet;
 
@@ -47,16 +46,16 @@ pub(super) async fn run(context: &mut Context<'_>, args: &Skip) -> Result<Exit, 
     }
 
     let ids = row_ids(&args.ids);
+    let mut selected = selection::of_ids(context, &ids, RowState::skip).await?;
+    selected.calls.add(&*context.target.store, CallAction::Abandon, &selected.rows).await?;
+    selected.report_calls(context, false)?;
+    later.add(selected.rows.iter().map(|row| row.id));
+    later.warn(context).await;
     if args.dry_run {
-        let selected = selection::of_ids(context, &ids, RowState::skip).await?;
-        later.add(selected.rows.iter().map(|row| row.id));
-        later.warn(context).await;
         return selected.print(context, "row", "skipped");
     }
-    later.add(ids.iter().copied());
-    later.warn(context).await;
     if !args.yes {
-        confirm(context, &ids, ACTION).await?;
+        selected.confirm(context, ACTION).await?;
     }
     repair::of_ids(context, skip, &ids).await
 }
@@ -82,10 +81,12 @@ async fn select(context: &mut Context<'_>, args: &Skip, later: &mut LaterRows) -
         filter.error.clone_from(&filter.errors.text);
     }
     let mut counter = Counter::new(context, &filter, args.limit).await?;
+    counter.action = Some(CallAction::Abandon);
     while let Some(rows) = counter.next(context).await? {
         later.add(rows.iter().map(|row| row.id));
     }
     let selected = counter.finish(context).await?;
+    selected.report_calls(context, false)?;
     if listed > selected.total && !selected.has_more {
         context.console.print_error(&format!(
             "{} left out, whose stored error is another handler's or has line breaks; add --as-listed to skip them",

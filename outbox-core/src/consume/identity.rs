@@ -196,7 +196,7 @@ impl Records {
             if has(own.of_identity) || (!is_taken && (has(event.message_id) || has(same))) {
                 continue;
             }
-            // The row that had the id may be gone, but a record of an `AtMostOnce` call for it may remain.
+            // The row that had the id may be gone, but the record of a step for it may remain.
             new.push(with_id(event, if is_taken { own.of_identity } else { event.message_id }));
             records.extend(own.all().into_iter().filter(|id| self.stored.insert(*id)));
         }

@@ -31,6 +31,7 @@ pub(crate) use encode::encode;
 pub(crate) use info::{EventInfo, MISSED_MESSAGES, REWOUND_PARTITION, UNREADABLE_MESSAGE};
 #[cfg(feature = "testing")]
 pub(crate) use round_trip::round_trip_warning;
+pub(crate) use round_trip::stable_json;
 pub(crate) use selection::{EventSelection, matches};
 
 use schemars::JsonSchema;

@@ -6,7 +6,7 @@
 use super::nulls::count_null_somes;
 use crate::panics::catch_panic;
 use parking_lot::{Mutex, MutexGuard};
-use serde::Serialize;
+use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use std::{cell::RefCell, collections::BTreeMap, fmt::Display};
 
@@ -72,6 +72,14 @@ pub(crate) fn round_trip_warning(event: &super::EventName) -> Option<String> {
 /// another difference, once for each `name`. `somes` is the result of [`count_null_somes`] for the written value.
 pub(super) fn check(name: &dyn Display, json: &str, somes: usize, read: &impl Serialize) {
     compare(name, json, &|| count_null_somes(json, read) == Some(somes), &|| serde_json::to_string(read));
+}
+
+/// Returns the JSON of a value, unless it changes when it is read back and written again. The order of maps and sets doesn't count.
+pub(crate) fn stable_json<T: Serialize + DeserializeOwned>(value: &T) -> Option<String> {
+    let json = serde_json::to_string(value).ok()?;
+    let read: T = catch_panic(|| serde_json::from_str(&json)).ok()?.ok()?;
+    let form = |json: &str, value: &T| Some((canonical(&json.parse().ok()?), count_null_somes(json, value)?));
+    (form(&json, value)? == form(&serde_json::to_string(&read).ok()?, &read)?).then_some(json)
 }
 
 /// The part of [`check`] that is compiled only once.

@@ -81,8 +81,8 @@ impl HandlerError {
     }
 
     /// Marks an error as that of a request that has certainly had no effect, for example because the connection was
-    /// refused. Only such an error lets a [`Step`](super::Step) or a handler with [`AtMostOnce`](super::AtMostOnce) call
-    /// again. A timeout, a reset connection and most 5xx responses don't qualify.
+    /// refused. Only such an error lets a [`Step`](super::Step) call again. A timeout, a reset connection and most 5xx
+    /// responses don't qualify.
     ///
     /// The error keeps its class, as in `HandlerError::not_sent(HandlerError::unavailable(error))`.
     pub fn not_sent(error: impl Into<Self>) -> Self {

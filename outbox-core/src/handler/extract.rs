@@ -1,14 +1,14 @@
 //! Arguments of handlers.
 
 use super::{
-    AtMostOnce, Canceller, Deadline, Dispatch, Finish, HandledRow, HandlerError, HandlerFuture,
-    MessageContext, OnceArgument, OncePart, Step, Verdicts, finish::FinishSlot,
+    Canceller, Deadline, Dispatch, Finish, HandledRow, HandlerError, MessageContext, Step, StepSlot,
+    Verdicts, finish::FinishSlot,
 };
 use std::{
     any::{Any, TypeId, type_name},
     collections::{HashMap, HashSet},
     fmt,
-    sync::{Arc, atomic::Ordering::SeqCst},
+    sync::Arc,
 };
 
 /// One invocation of a handler, from which its arguments are extracted.
@@ -22,7 +22,7 @@ pub struct Call {
     canceller: Canceller,
     slot: FinishSlot,
     verdicts: Verdicts,
-    once: Option<OnceArgument>,
+    step: Option<Arc<StepSlot>>,
     dispatch: Option<Dispatch>,
 }
 
@@ -42,25 +42,21 @@ impl Call {
             canceller,
             slot: FinishSlot::default(),
             verdicts: Verdicts::default(),
-            once: None,
+            step: None,
             dispatch: None,
         }
     }
 
-    pub(crate) fn with_once(self, once: OnceArgument) -> Self {
-        Self { once: Some(once), ..self }
+    pub(crate) fn with_step(self, step: Arc<StepSlot>) -> Self {
+        Self { step: Some(step), ..self }
     }
 
     pub(crate) fn with_dispatch(self, dispatch: Option<Dispatch>) -> Self {
         Self { dispatch, ..self }
     }
 
-    pub(super) fn once(&self) -> Option<&OnceArgument> {
-        self.once.as_ref()
-    }
-
-    pub(super) fn at_most_once(&self) -> Option<&AtMostOnce> {
-        if let Some(OnceArgument::Body(once)) = &self.once { Some(once) } else { None }
+    pub(super) fn step(&self) -> Option<&StepSlot> {
+        self.step.as_deref()
     }
 
     pub(crate) fn canceller(&self) -> Canceller {
@@ -79,11 +75,7 @@ impl Call {
     /// Returns a copy for another call of the handler, in which no argument has registered a [`Finish`] or taken the
     /// [`Step`].
     pub(super) fn renewed(&self) -> Self {
-        Self {
-            slot: FinishSlot::default(),
-            once: self.once.as_ref().map(OnceArgument::renewed),
-            ..self.clone()
-        }
+        Self { slot: FinishSlot::default(), step: self.step().map(StepSlot::renewed), ..self.clone() }
     }
 
     pub(super) fn slot(&self) -> &FinishSlot {
@@ -231,21 +223,12 @@ pub struct Requirement {
     type_id: TypeId,
     pub(crate) type_name: &'static str,
     pub(crate) is_for_transaction: bool,
-    pub(crate) transaction_check: Option<TransactionCheck>,
 }
-
-/// A function that finds out whether a handler's transaction can begin, and leaves none open.
-pub type TransactionCheck = fn(&Call) -> Result<HandlerFuture, HandlerError>;
 
 impl Requirement {
     /// Requires the router to have a state of type `T`.
     pub fn state<T: 'static>() -> Self {
-        Self {
-            type_id: TypeId::of::<T>(),
-            type_name: type_name::<T>(),
-            is_for_transaction: false,
-            transaction_check: None,
-        }
+        Self { type_id: TypeId::of::<T>(), type_name: type_name::<T>(), is_for_transaction: false }
     }
 
     /// Declares that the handler argument is a transaction, which commits the handler's changes together with the
@@ -256,19 +239,9 @@ impl Requirement {
         Self { is_for_transaction: true, ..self }
     }
 
-    /// Sets the check that runs before a handler with [`AtMostOnce`] is called, so that its failure is an ordinary one.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn checked_by(self, check: TransactionCheck) -> Self {
-        Self { transaction_check: Some(check), ..self }
-    }
-
-    /// Returns the part of the handler that mustn't repeat, if the required type is [`AtMostOnce`] or [`Step`]. The relay
-    /// provides those instead of the router.
-    pub(crate) fn once_part(&self) -> Option<OncePart> {
-        [(TypeId::of::<AtMostOnce>(), OncePart::Body), (TypeId::of::<Step>(), OncePart::Step)]
-            .into_iter()
-            .find_map(|(type_id, part)| (type_id == self.type_id).then_some(part))
+    /// Whether the required type is [`Step`], which the relay provides instead of the router.
+    pub(crate) fn is_step(&self) -> bool {
+        self.type_id == TypeId::of::<Step>()
     }
 }
 
@@ -306,7 +279,7 @@ impl States {
     }
 
     pub(crate) fn meets(&self, requirement: &Requirement) -> bool {
-        requirement.once_part().is_some() || self.values.contains_key(&requirement.type_id)
+        requirement.is_step() || self.values.contains_key(&requirement.type_id)
     }
 
     /// Counts how many handlers require each state.
@@ -331,30 +304,11 @@ impl fmt::Debug for States {
     }
 }
 
-impl FromMessage for AtMostOnce {
-    fn from_message(call: &Call) -> Result<Self, HandlerError> {
-        let missing = "an argument that contains `AtMostOnce` must return `AtMostOnce::requires()` from its own `requires`";
-        call.at_most_once().cloned().ok_or_else(|| HandlerError::terminal(missing))
-    }
-
-    fn requires() -> Vec<Requirement> {
-        vec![Requirement::state::<Self>()]
-    }
-}
-
 impl FromMessage for Step {
     fn from_message(call: &Call) -> Result<Self, HandlerError> {
-        let Some(OnceArgument::Step { runner, is_taken }) = call.once() else {
-            let missing =
-                "an argument that contains `Step` must return `Step::requires()` from its own `requires`";
-            return Err(HandlerError::terminal(missing));
-        };
-        if is_taken.swap(true, SeqCst) {
-            return Err(HandlerError::terminal(
-                "a handler has one `Step`; give each call a handler of its own",
-            ));
-        }
-        Ok(Self::new(runner.clone(), call.slot.downgrade()))
+        let missing =
+            "an argument that contains `Step` must return `Step::requires()` from its own `requires`";
+        call.step.clone().ok_or_else(|| HandlerError::terminal(missing))?.take(call.slot.downgrade())
     }
 
     fn requires() -> Vec<Requirement> {

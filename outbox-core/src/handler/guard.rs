@@ -1,6 +1,6 @@
 //! Runs a handler with a timeout, catches its panics, and completes its last step.
 
-use super::{AtMostOnce, Call, Cancellable, HandlerError, HandlerFuture, MessageContext, OnceArgument};
+use super::{Call, Cancellable, HandlerError, HandlerFuture, MessageContext};
 use crate::{
     mask::Opened,
     panics,
@@ -128,13 +128,11 @@ impl Future for CatchUnwind {
 pub(crate) fn call_and_finish(run: &Arc<ErasedHandler>, call: &Call) -> Result<HandlerFuture, HandlerError> {
     let run = run.clone();
     let mut call = call.renewed();
-    call.at_most_once().map_or(Ok(()), AtMostOnce::begin)?;
-    let mut handler =
-        run(&call).inspect_err(|_| call.at_most_once().into_iter().for_each(AtMostOnce::cancel))?;
+    let mut handler = run(&call)?;
     Ok(Box::pin(async move {
         loop {
             let outcome = complete(handler, &call).await;
-            if !call.verdicts().take_repeat() || call.at_most_once().is_some() {
+            if !call.verdicts().take_repeat() {
                 return outcome;
             }
             call = call.renewed();
@@ -148,10 +146,8 @@ async fn complete(handler: HandlerFuture, call: &Call) -> Result<(), HandlerErro
         Ok(()) => handler.await,
         uncertain => uncertain,
     };
-    match call.once() {
-        Some(OnceArgument::Body(once)) => once.end(outcome.as_ref().copied()),
-        Some(OnceArgument::Step { runner, .. }) if outcome.is_ok() => outcome = runner.check().await,
-        _ => {}
+    if let (Some(step), Ok(())) = (call.step(), &outcome) {
+        outcome = step.check().await;
     }
     let Some(finish) = call.slot().take() else { return outcome };
     let outcome = match outcome {

@@ -1,16 +1,30 @@
 //! The argument with which a handler makes one call that mustn't repeat. `relay::once` has its state machine.
 
 use super::{HandlerError, finish::WeakFinishSlot};
-use crate::{event::MessageId, origin::log, tuning::SETTLING_TIME};
+use crate::{
+    event::{MessageId, stable_json},
+    mask::Opened,
+    origin::log,
+    tuning::SETTLING_TIME,
+};
 use async_trait::async_trait;
 use serde::{Serialize, de::DeserializeOwned};
-use std::{any::type_name, fmt, pin::Pin, sync::Arc, time::Duration};
+use std::{
+    any::type_name,
+    fmt,
+    pin::Pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
+    time::Duration,
+};
 
 /// The most characters of a stored result, which is the size of its column on MySQL.
 const MAX_RESULT_CHARS: usize = 2_000;
 
 /// The text that is stored instead of a result that can't be. It isn't JSON, so it never decodes.
-const NOT_STORED: &str = "(a result that was too large, or wasn't JSON)";
+const NOT_STORED: &str = "(a result that was too large, or didn't survive JSON)";
 
 const BLOCKED: &str = "the handler's transaction is open, and keeps SQLite from recording the step; await the step \
     before `tx.begin()`";
@@ -21,7 +35,8 @@ type Function<'a, T> = Box<dyn FnOnce(MessageId) -> Pending<'a, T> + Send + 'a>;
 /// Lets a handler make one call that mustn't repeat, such as a payment, and stores its result.
 ///
 /// The code before and after the step may run again, and its errors are retried as usual. Each later attempt gets the
-/// stored result instead of another call.
+/// stored result instead of another call. **Put checks that can end the handler after the step,** such as whether the
+/// invoice is still open. Otherwise a retry can return without the result of a call that was made.
 ///
 /// ```
 /// # use outbox_core as outbox_seaorm;
@@ -42,15 +57,16 @@ type Function<'a, T> = Box<dyn FnOnce(MessageId) -> Pending<'a, T> + Send + 'a>;
 /// }
 /// ```
 ///
-/// `Step::default()` is for a test that calls the function itself. It always makes the call, and stores nothing.
-#[derive(Debug, Default)]
-pub struct Step(Option<(Arc<dyn StepRunner>, WeakFinishSlot)>);
+/// `Step::default()` is for a test that calls the function itself. It always makes the call, and stores nothing. Like
+/// the test kit, it returns the result as a retry would read it.
+#[derive(Default)]
+pub struct Step {
+    slot: Option<(Arc<StepSlot>, WeakFinishSlot)>,
+    /// The record of the handler's call, which gets the sealed values of the result, even if another task awaits the step.
+    opened: Opened,
+}
 
 impl Step {
-    pub(super) fn new(runner: Arc<dyn StepRunner>, finish: WeakFinishSlot) -> Self {
-        Self(Some((runner, finish)))
-    }
-
     /// Makes the call, unless an earlier attempt may have made it. `call` gets the id of the message; send it as the
     /// reference by which [`or_ask`](StepCall::or_ask) or an operator finds the effect.
     ///
@@ -61,7 +77,7 @@ impl Step {
     /// | returns any other error, panics or is cancelled | is uncertain. Without `or_ask`, the event becomes a dead letter of that class |
     ///
     /// A result is as private as a payload, and is deleted when the handler has finished. If its JSON has more than
-    /// 2,000 characters, or no longer decodes, a later attempt can only ask for it.
+    /// 2,000 characters, changes when it is read back, or no longer decodes, a later attempt can only ask for it.
     pub fn once<'a, T, E, Fut>(self, call: impl FnOnce(MessageId) -> Fut + Send + 'a) -> StepCall<'a, T>
     where
         T: Serialize + DeserializeOwned + Send + 'a,
@@ -127,13 +143,25 @@ impl<'a, T: Serialize + DeserializeOwned + Send + 'a> IntoFuture for StepCall<'a
 
     fn into_future(mut self) -> Self::IntoFuture {
         Box::pin(async move {
-            match self.step.0.take() {
+            match self.step.slot.take() {
                 Some((_, finish)) if finish.blocks_store() => return Err(HandlerError::terminal(BLOCKED)),
-                Some((runner, _)) => runner.run(&mut self).await?,
-                None => drop(self.call(MessageId::new()).await?),
+                Some((slot, _)) => {
+                    slot.runner.run(&mut self).await?;
+                    slot.has_result.store(true, SeqCst);
+                }
+                None => {
+                    let stored = self.call(MessageId::new()).await?;
+                    self.restore(&stored);
+                }
             }
             Ok(self.result.unwrap_or_else(|| unreachable!("a step succeeds only with a result")))
         })
+    }
+}
+
+impl fmt::Debug for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Step")
     }
 }
 
@@ -149,8 +177,41 @@ pub(crate) trait StepRunner: Send + Sync + fmt::Debug {
     /// Gives `step` its result: from the store, from a call, or by asking.
     async fn run(&self, step: &mut dyn StepFunctions) -> Result<(), HandlerError>;
 
-    /// Fails if the handler mustn't finish, because it has ignored an error of its step or an uncertain call.
-    async fn check(&self) -> Result<(), HandlerError>;
+    /// Fails if the handler mustn't finish, because it has ignored an error of its step or an earlier call. `has_result`
+    /// says whether its step has given it a result.
+    async fn check(&self, has_result: bool) -> Result<(), HandlerError>;
+}
+
+/// The step of one call of a handler. A layer or a conflict can cause several calls in one attempt.
+#[derive(Debug)]
+pub(crate) struct StepSlot {
+    runner: Arc<dyn StepRunner>,
+    /// Whether an argument has the step. A second one would get the result of the first.
+    is_taken: AtomicBool,
+    has_result: AtomicBool,
+}
+
+impl StepSlot {
+    pub(crate) fn new(runner: Arc<dyn StepRunner>) -> Arc<Self> {
+        Arc::new(Self { runner, is_taken: false.into(), has_result: false.into() })
+    }
+
+    pub(super) fn renewed(&self) -> Arc<Self> {
+        Self::new(self.runner.clone())
+    }
+
+    pub(super) fn take(self: Arc<Self>, finish: WeakFinishSlot) -> Result<Step, HandlerError> {
+        if self.is_taken.swap(true, SeqCst) {
+            return Err(HandlerError::terminal(
+                "a handler has one `Step`; give each call a handler of its own",
+            ));
+        }
+        Ok(Step { slot: Some((self, finish)), opened: Opened::current() })
+    }
+
+    pub(super) async fn check(&self) -> Result<(), HandlerError> {
+        self.runner.check(self.has_result.load(SeqCst)).await
+    }
 }
 
 /// A [`StepCall`] without its types. It keeps the result, and returns the text to store for it.
@@ -161,22 +222,23 @@ pub(crate) trait StepFunctions: Send {
     /// Returns `None` if the provider has nothing, or if the step can't ask.
     async fn ask(&mut self, id: MessageId) -> Result<Option<String>, HandlerError>;
 
-    /// Takes the result from its stored text. Returns whether the text could be decoded.
+    /// Takes the result from its stored text. Returns false, and changes nothing, if the text doesn't decode.
     fn restore(&mut self, stored: &str) -> bool;
 
     /// Returns the settling time if the step can ask.
     fn asks_for(&self) -> Option<Duration>;
 }
 
-impl<T: Serialize> StepCall<'_, T> {
+impl<T: Serialize + DeserializeOwned> StepCall<'_, T> {
     /// Keeps a result for the handler, and returns the text to store.
     fn keep(&mut self, result: T) -> String {
-        let json = serde_json::to_string(self.result.insert(result)).ok();
+        let json = self.step.opened.scope(|| stable_json(self.result.insert(result)));
         json.filter(|json| json.chars().count() <= MAX_RESULT_CHARS).unwrap_or_else(|| {
             log!(
                 warn,
                 result = type_name::<T>(),
-                "the result of a step can't be stored, so a retry won't get it; return at most 2000 characters of JSON"
+                "the result of a step can't be stored, so a retry won't get it; return at most 2000 characters of JSON \
+                 that doesn't change when it is read back"
             );
             NOT_STORED.to_owned()
         })
@@ -198,8 +260,7 @@ impl<T: Serialize + DeserializeOwned + Send> StepFunctions for StepCall<'_, T> {
     }
 
     fn restore(&mut self, stored: &str) -> bool {
-        self.result = serde_json::from_str(stored).ok();
-        self.result.is_some()
+        serde_json::from_str(stored).map(|result| self.result = Some(result)).is_ok()
     }
 
     fn asks_for(&self) -> Option<Duration> {

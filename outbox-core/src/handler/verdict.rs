@@ -48,7 +48,7 @@ impl Verdicts {
     }
 
     /// Records that a conflict aborted the call's transaction, and nothing was stored. The handler is called again in
-    /// the same attempt, unless it has `AtMostOnce`.
+    /// the same attempt.
     pub fn repeat_after_conflict(&self) {
         self.0.get_or_init(watch::Sender::default).send_modify(|findings| {
             findings.conflicts += 1;

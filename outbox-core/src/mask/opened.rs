@@ -1,4 +1,4 @@
-//! Records the sealed values that a handler call decrypts, and finds their strings in its error.
+//! Records the sealed values that a handler call encrypts or decrypts, and finds their strings in its error.
 
 use serde_json::Value;
 use std::{
@@ -18,7 +18,7 @@ tokio::task_local! {
     static CURRENT: Opened;
 }
 
-/// The JSON of the values that one handler call has decrypted. Clones share it. The default records nothing.
+/// The JSON of the values that one handler call has sealed or decrypted. Clones share it. The default records nothing.
 #[derive(Clone, Default)]
 pub(crate) struct Opened(Option<Arc<Mutex<Plaintexts>>>);
 

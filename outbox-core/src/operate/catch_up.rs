@@ -1,7 +1,10 @@
 //! Runs a catch-up, which gives one handler deliveries of retained past events. `store::catch_up` decides what each
 //! step does.
 
-use super::{LeftOut, OperateError};
+use super::{
+    LeftOut, OperateError,
+    calls::{AffectedCalls, Consequence},
+};
 use crate::{
     row::RowId,
     store::{
@@ -102,6 +105,9 @@ pub struct CatchUpReport {
     /// The first thousand ordering keys that the handler would get out of order: they are selected only in part and have waiting
     /// deliveries, or an unfinished event precedes a selected one. Only a dry run lists any, because such a catch-up is refused.
     pub waiting_keys: Vec<String>,
+    /// The uncertain calls among the queued events. Their deliveries become dead letters again, without a call.
+    #[doc(hidden)]
+    pub calls: AffectedCalls,
 }
 
 /// Collects the notes of a catch-up's steps.
@@ -138,7 +144,11 @@ impl Keys {
 }
 
 impl CatchUpReport {
-    fn of(Step { job, repeats, unrecorded, .. }: Step, keys: Keys) -> Self {
+    fn of(Step { job, repeats, unrecorded, uncertain, .. }: Step, keys: Keys) -> Self {
+        let mut calls = AffectedCalls::default();
+        for id in uncertain {
+            calls.insert(Consequence::StaysUncertain, &job.handler, false, id);
+        }
         let rows = job.named.into_iter().map(|(id, why)| (RowId(id), why));
         let rows = rows.chain(unrecorded.into_iter().map(|id| (id, Omission::Unrecorded))).collect();
         let busy_keys = job.busy_keys.unwrap_or_default().into_keys().collect();
@@ -149,6 +159,7 @@ impl CatchUpReport {
             repeats,
             newer_keys: Vec::from_iter(keys.newer),
             waiting_keys: Vec::new(),
+            calls,
             left_out: LeftOut { count: job.left_out, rows },
         }
     }

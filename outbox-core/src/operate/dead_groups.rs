@@ -7,7 +7,10 @@ use super::{
     errors::{ErrorFilter, ErrorScope, RowErrors},
     search::LastFailures,
 };
-use crate::{row::HandlerState, store::StoreError};
+use crate::{
+    row::{ErrorClass, HandlerState},
+    store::StoreError,
+};
 use std::{cmp::Reverse, collections::BTreeMap};
 
 /// The dead letters of one handler with one cause.
@@ -112,11 +115,13 @@ impl DeadGroups {
         }
     }
 
-    /// Returns the groups with their counts, the largest first.
+    /// Returns the groups with their counts: the uncertain ones first, and then the largest.
     pub fn largest_first(&self) -> Vec<(&DeadGroup, u64)> {
         let shown = self.members.iter().filter(|(_, members)| members.is_shown);
         let mut groups: Vec<_> = shown.map(|(group, members)| (group, members.count)).collect();
-        groups.sort_by_key(|(group, size)| (Reverse(*size), group.handler.is_none()));
+        groups.sort_by_key(|(group, size)| {
+            (group.class != ErrorClass::Uncertain.as_str(), Reverse(*size), group.handler.is_none())
+        });
         groups
     }
 

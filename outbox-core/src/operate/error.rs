@@ -268,7 +268,7 @@ impl OperateError {
 
 fn why_missing(id: RowId) -> &'static str {
     if id.is_delivery() {
-        "it may have been purged, and a delivery that succeeds at its first attempt isn't kept"
+        "a delivery is deleted when a catch-up replaces it, when its handler is retired or succeeds at the first attempt, and by a purge; show its event to see the outcome"
     } else {
         "it may have been purged"
     }

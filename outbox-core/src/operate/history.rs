@@ -7,7 +7,7 @@ use super::{ListFilter, ListRequest, ListedAttempt, ListedRow, OperateError, Out
 use crate::{
     event::EventName,
     row::{ErrorClass, HandlerState, RowId, Status},
-    store::{Control, EffectState, Pause},
+    store::{Control, Effect, EffectState, Pause},
 };
 use chrono::{DateTime, Utc};
 use std::collections::BTreeSet;
@@ -167,9 +167,15 @@ impl Message {
         }
         let row = rows().rfind(|row| is_own(row)).or_else(|| rows().rfind(|row| row.handler.is_none()))?;
         let verdict = if is_own(row) { of_row(row) } else { self.of_shared_row(row, &handler, &failures) };
+        let mut effects = self.rows.iter().flat_map(|details| &details.effects);
+        let has_unused_result = effects
+            .any(|effect| effect.handler == handler && effect.receipt.as_deref() == Some(Effect::UNUSED));
         let (outcome, remark, at) = match (verdict.0, self.paused_since(row, &handler)) {
             (HandlerOutcome::Waiting | HandlerOutcome::Retrying, Some(at)) => {
                 (HandlerOutcome::Paused, "since", Some(at))
+            }
+            (HandlerOutcome::Succeeded, _) if has_unused_result => {
+                (verdict.0, "it has returned without its step, so the result of its call went unused", None)
             }
             _ => verdict,
         };

@@ -112,16 +112,13 @@ impl ListFilter {
         self.errors.text = self.error.take();
     }
 
-    /// Leaves the rows that are uncertain for any handler out of a bulk replay, unless the operator has named that class.
-    /// Returns the filter for the rows that it leaves out.
+    /// Leaves the rows that are uncertain for any handler out of a bulk replay. Returns the filter for the rows that it leaves out.
     #[doc(hidden)]
-    pub fn exclude_uncertain(&mut self) -> Option<Self> {
-        let class = Some(ErrorClass::Uncertain);
-        (self.errors.class != class).then(|| {
-            let uncertain = Self { class, ..self.clone() };
-            self.not_class = class;
-            uncertain
-        })
+    #[expect(clippy::return_self_not_must_use, reason = "the change of the filter is its purpose")]
+    pub fn exclude_uncertain(&mut self) -> Self {
+        let uncertain = Self { class: Some(ErrorClass::Uncertain), ..self.clone() };
+        self.not_class = uncertain.class;
+        uncertain
     }
 
     /// Leaves out of a handler's backlog the rows that only other handlers still need. A repair must not change them.
@@ -390,6 +387,11 @@ impl ListedRow {
         self.handler_progress.as_deref().and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default()
     }
 
+    /// Whether a handler's call may have had its effect. Only a search gives this class to each such row.
+    pub(super) fn is_uncertain(&self) -> bool {
+        self.error_class.as_deref() == Some(ErrorClass::Uncertain.as_str())
+    }
+
     /// Returns the last error for display, after the ids of the uncertain handlers of a shared row, and of the error's
     /// [owner](Self::error_owner).
     #[doc(hidden)]
@@ -430,7 +432,7 @@ pub struct RowDetails {
     pub attempts: Vec<ListedAttempt>,
     /// The original dead letter and its successive replays, oldest first, including this row. Purged rows are missing.
     pub replay_chain: Vec<RowId>,
-    /// The recorded calls that handlers with `Step` or `AtMostOnce` made for the row's message.
+    /// The recorded calls that handlers with a `Step` made for the row's message.
     pub effects: Vec<super::Effect>,
     /// The only handlers that get the event, if its backfill has named them.
     #[doc(hidden)]

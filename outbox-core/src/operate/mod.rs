@@ -7,6 +7,7 @@ pub(crate) mod archive;
 mod blocked;
 mod blocked_schedules;
 pub(crate) mod both_tables;
+pub(crate) mod calls;
 mod catch_up;
 pub(crate) mod cause;
 pub(crate) mod dead_groups;
@@ -96,7 +97,7 @@ pub trait OutboxOperator: OutboxStore {
         self.replay_repeating(id, Repeat::UncertainCalls, by, reason).await
     }
 
-    /// Like [`replay`](Self::replay), with a choice of the calls of `Step` and `AtMostOnce` that are repeated.
+    /// Like [`replay`](Self::replay), with a choice of the calls of steps that are repeated.
     ///
     /// # Errors
     ///

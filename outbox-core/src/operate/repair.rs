@@ -19,7 +19,7 @@ const SPLIT_PARTS: usize = 16;
 pub enum Repair<'a> {
     /// Delivers dead letters again, as [`OutboxOperator::replay_repeating`] does.
     Replay {
-        /// The calls of `Step` and `AtMostOnce` that are repeated.
+        /// The calls of steps that are repeated.
         repeat: Repeat,
         /// The operator's name.
         by: &'a str,

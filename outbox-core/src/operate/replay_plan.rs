@@ -4,7 +4,10 @@ use super::{
     ListFilter, ListedRow, Matches, OperateError, OutboxOperator, Repair, RepairReport, StateFilter,
     replay_order::ReplayOrder,
 };
-use crate::{row::RowId, store::Repeat};
+use crate::{
+    row::{ErrorClass, RowId},
+    store::Repeat,
+};
 
 /// Dead letters to replay, which you can review first:
 ///
@@ -45,6 +48,7 @@ pub struct ReplayReport {
 
 impl ReplayPlan {
     /// Finds the `limit` oldest dead letters that match the filter and can be replayed. Ignores [`ListFilter::state`].
+    /// **It takes `uncertain` rows only if the filter has that class,** because their replay can call again.
     ///
     /// # Errors
     ///
@@ -71,9 +75,11 @@ impl ReplayPlan {
     ) -> Result<Self, OperateError> {
         let filter = ListFilter { state: StateFilter::Replayable, ..filter.clone() };
         let mut matches = Matches::new(&filter).after(after).expecting(limit);
+        let takes_uncertain = filter.class.or(filter.errors.class) == Some(ErrorClass::Uncertain);
+        let is_wanted = |row: &ListedRow| takes_uncertain || !row.is_uncertain();
         let mut rows = Vec::new();
         while let Some(batch) = matches.next(store).await? {
-            rows.extend(batch.rows);
+            rows.extend(batch.rows.into_iter().filter(is_wanted));
             if rows.len() > limit as usize {
                 rows.truncate(limit as usize);
                 return Ok(Self { rows, is_complete: false });

@@ -30,7 +30,7 @@ use super::{
     span::{call_span, end_span},
 };
 use crate::{
-    handler::{OncePart, catch_panic, run_handler},
+    handler::{catch_panic, run_handler},
     observe::Observed,
     router::{Entry, age_limit::AgeBudget},
     row::last_error::mark_tenant,
@@ -53,9 +53,10 @@ pub(super) async fn call_handlers(shared: &RelayShared, rows: &mut [OwnedRow]) {
             if let [single] = rows {
                 single.skip_remaining_handlers();
             }
-            return;
+            break;
         }
     }
+    first.check_calls(shared).await;
 }
 
 /// Calls one handler with `rows`. The acquired slot is left in `slot` for the row's later handlers.
@@ -119,7 +120,7 @@ impl<'a> PendingCall<'a> {
 
     /// Rejects an expired row, which has started only so that a handler can finish its step.
     fn check_expiry(&self) -> Result<(), NotCalled> {
-        if self.first.task.claimed.is_too_late() && self.entry.once != Some(OncePart::Step) {
+        if self.first.task.claimed.is_too_late() && !self.entry.has_step {
             return Err(self.reject(once::too_late()));
         }
         Ok(())
@@ -268,8 +269,8 @@ async fn invoke<'a>(
     let message = owned.message(shared, entry);
     owned.row.results().is_calling = true;
     let span = call_span(entry, row);
-    let (mut result, next) = if let Some(part) = entry.once {
-        Box::pin(once::call(shared, entry, part, &message).instrument(span.clone())).await
+    let (mut result, next) = if entry.has_step {
+        Box::pin(once::attempt(shared, entry, &message).instrument(span.clone())).await
     } else {
         let batch = entry.batch_size.map(|_| [message.clone()].into());
         let call = shared.new_call(entry, message, batch);

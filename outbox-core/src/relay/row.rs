@@ -3,6 +3,7 @@
 use super::{
     gate::{Role, Slots, WaitTarget, not_started},
     leases::HeldLease,
+    once::report_unfinished,
     run_order::RunOrder,
     shared::RelayShared,
 };
@@ -14,7 +15,7 @@ use crate::{
         ClaimedRow, ErrorClass, FailedAttempt, Failure, HandlerReport, LeaseToken, NOT_CALLED, Transition,
         decide,
     },
-    tuning::MAX_FIRST_TRY_TIME,
+    tuning::{MAX_FIRST_TRY_TIME, MIN_ASK_INTERVAL},
 };
 use parking_lot::{Mutex, MutexGuard};
 use std::{collections::VecDeque, sync::Arc, time::Instant};
@@ -65,6 +66,19 @@ pub(super) struct RowTask {
     pub(super) is_first_try: bool,
 }
 
+impl RowTask {
+    /// Returns the ids of the handlers that have a step, and have neither succeeded nor rejected the row.
+    pub(super) fn open_steps<'a>(&self, shared: &'a RelayShared, reports: &[HandlerReport]) -> Vec<&'a str> {
+        let is_final = |report: &&HandlerReport| {
+            report.result.as_ref().err().is_none_or(|failure| failure.class.is_final())
+        };
+        let has_ended =
+            |id| reports.iter().filter(is_final).any(|report| report.handler.as_deref() == Some(id));
+        let entries = self.handlers.iter().map(|handler| shared.router.entry(*handler));
+        entries.filter(|entry| entry.has_step && !has_ended(&*entry.id)).map(|entry| &*entry.id).collect()
+    }
+}
+
 /// The results of a row's handlers so far.
 #[derive(Default)]
 pub(super) struct Results {
@@ -77,6 +91,8 @@ pub(super) struct Results {
     pub(super) unavailable: Vec<FailedAttempt>,
     /// Permission for a batch handler's transaction to also mark the row as dispatched, if the relay has granted it.
     pub(super) dispatch: Option<Dispatch>,
+    /// Whether the reports include each unfinished call of a step.
+    pub(super) are_calls_checked: bool,
 }
 
 impl Row {
@@ -98,10 +114,34 @@ impl Row {
         results.is_calling = false;
     }
 
+    /// Reports each unfinished call of a step as uncertain, if the results so far make the row a dead letter.
+    pub(super) async fn check_calls(&self, shared: &RelayShared) {
+        let steps = self.task.open_steps(shared, &self.results().reports);
+        if steps.is_empty() {
+            return;
+        }
+        let (row, reports) = (&self.task.claimed, self.results().reports.clone());
+        if matches!(next_state(shared, row, &reports), Transition::Dead(_))
+            && let Ok(reports) = Box::pin(report_unfinished(shared, row, &steps, reports)).await
+        {
+            let mut results = self.results();
+            (results.reports, results.are_calls_checked) = (reports, true);
+        }
+    }
+
     /// Takes the results of the handlers, and decides the next state of the row.
     pub(super) fn decide(&self, shared: &RelayShared) -> Transition {
         let reports = std::mem::take(&mut self.results().reports);
-        let mut transition = next_state(shared, &self.task.claimed, &reports);
+        let mut transition = match next_state(shared, &self.task.claimed, &reports) {
+            // After a shutdown or an error of the store, a call may be unfinished. The next claim finds out.
+            Transition::Dead(outcome)
+                if !self.results().are_calls_checked
+                    && !self.task.open_steps(shared, &reports).is_empty() =>
+            {
+                Transition::Wait { delay: MIN_ASK_INTERVAL, outcome }
+            }
+            transition => transition,
+        };
         if let Transition::Retry { outcome, .. }
         | Transition::Wait { outcome, .. }
         | Transition::Dead(outcome) = &mut transition

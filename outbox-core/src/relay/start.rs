@@ -7,7 +7,7 @@ use super::{
     batch::batching,
     gate::{Gates, Rank, Role},
     in_flight::{InFlight, NewRow},
-    once::unfinished_calls,
+    once::report_unfinished,
     peers::{HandOvers, Peers},
     row::{RowTask, next_state},
     shared::RelayShared,
@@ -89,7 +89,9 @@ pub(super) async fn start(peers: &Peers, in_flight: &mut InFlight, claim: ClaimR
             awaits_catch_up,
             is_first_try: false,
         };
-        if let Some(transition) = unstarted(shared, &task, can_start, is_waiting).await {
+        let outbox_route = plan.as_ref().zip(route).filter(|_| table == Table::Outbox);
+        let others = outbox_route.map_or_default(|(plan, route)| &plan.hand_over[route][..]);
+        if let Some(transition) = unstarted(shared, &task, others, can_start, is_waiting).await {
             if transition != Transition::TooLate {
                 ended_keys.extend(key);
             }
@@ -115,16 +117,18 @@ fn observe(shared: &RelayShared, claimed: &Claimed, sent_at: Instant) {
 }
 
 /// Returns the next state of a row for which no handler may be called. `is_held` means that it is a delivery which waits for a catch-up.
+/// `others` are the handlers of its event that usually get a delivery.
 async fn unstarted(
     shared: &RelayShared,
     task: &RowTask,
+    others: &[String],
     can_start: bool,
     is_held: bool,
 ) -> Option<Transition> {
     let RowTask { claimed: row, handlers, delivery_of, .. } = task;
     let kills_relays = !handlers.is_empty() && isolation(row.crashes, shared.config.max_crashes).is_none();
     if (row.is_too_late() || (kills_relays && can_start))
-        && let Some(end) = Box::pin(end_without_calls(shared, handlers, row, kills_relays)).await
+        && let Some(end) = Box::pin(end_without_calls(shared, task, others, kills_relays)).await
     {
         Some(end)
     } else if can_start {
@@ -153,11 +157,20 @@ fn is_behind(row: &ClaimedRow, unreadable: &[UnreadableRow]) -> bool {
 /// an operator sees it. Returns `None` for an expired row that has to run, because a handler hasn't finished its step.
 async fn end_without_calls(
     shared: &RelayShared,
-    handlers: &[usize],
-    row: &ClaimedRow,
+    task: &RowTask,
+    others: &[String],
     kills_relays: bool,
 ) -> Option<Transition> {
-    Some(match unfinished_calls(shared, handlers, row, !kills_relays).await.transpose()? {
+    let (row, steps) = (&*task.claimed, task.open_steps(shared, &[]));
+    // A handler that this relay lacks can have made a call in another one.
+    let mut handlers: Vec<_> =
+        others.iter().map(String::as_str).filter(|id| !steps.contains(id)).chain(steps.clone()).collect();
+    handlers.retain(|id| row.claims > 1 && !row.progress.contains_key(*id));
+    let can_finish = |report: &HandlerReport| {
+        !kills_relays && steps.iter().any(|id| report.handler.as_deref() == Some(id))
+    };
+    Some(match report_unfinished(shared, row, &handlers, Vec::new()).await {
+        Ok(reports) if !reports.is_empty() && reports.iter().all(can_finish) => return None,
         Ok(reports) if !row.is_too_late() => decide_after_crashes(row, reports),
         Ok(reports) if !reports.is_empty() => next_state(shared, row, &reports),
         Ok(_) if row.progress.values().any(|state| *state == HandlerState::Refused) => {

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     event::{EventInfo, EventName, OutboxEvent, registered_events},
-    handler::{OncePart, Requirement, States},
+    handler::{Requirement, States},
     risk::AcceptedRisks,
     router::CodeLocation,
     row::RetryPolicy,
@@ -275,11 +275,9 @@ impl RouterBuilder {
             ..
         } = self.layered();
         for (entry, requirements) in &mut entries {
-            entry.once = requirements.iter().find_map(Requirement::once_part);
-            entry.transaction_check =
-                requirements.iter().find_map(|requirement| requirement.transaction_check);
-            entry.gets_first_tries = entry.batch_size.is_some()
-                && requirements.iter().any(|requirement| requirement.is_for_transaction);
+            entry.has_step = requirements.iter().any(Requirement::is_step);
+            entry.has_transaction = requirements.iter().any(|requirement| requirement.is_for_transaction);
+            entry.gets_first_tries = entry.batch_size.is_some() && entry.has_transaction;
         }
         errors.extend(names::errors(&registered_events()));
         errors.extend(entries.iter().flat_map(|(entry, requirements)| {
@@ -381,8 +379,7 @@ fn entry_errors(entry: &Entry, requirements: &[Requirement], states: &States) ->
     if let Err(reason) = check_id(id) {
         errors.push(RouterError::InvalidId { id: id.to_string(), location: *location, reason });
     }
-    let once_parts: Vec<_> = requirements.iter().filter_map(Requirement::once_part).collect();
-    if once_parts.len() > 1 && once_parts.contains(&OncePart::Step) {
+    if requirements.iter().filter(|requirement| requirement.is_step()).count() > 1 {
         errors.push(RouterError::SeveralSteps { id: id.to_string(), location: *location });
     }
     let missing = requirements.iter().filter(|requirement| !states.meets(requirement));

@@ -150,7 +150,7 @@ pub enum RouterError {
         /// The name and version of the stored event that both enum variants match.
         event: EventName,
     },
-    /// A handler takes two `Step`s, or a `Step` and `AtMostOnce`.
+    /// A handler takes two `Step`s.
     SeveralSteps {
         /// The id of the handler.
         id: String,
@@ -190,7 +190,7 @@ impl RouterError {
     }
 }
 
-const SEVERAL_STEPS: &str = "it has another `Step` or `AtMostOnce`; give each call a handler of its own";
+const SEVERAL_STEPS: &str = "it has another `Step`; give each call a handler of its own";
 
 impl fmt::Display for RouterError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -40,7 +40,7 @@ pub(crate) use subscribers::Subscriber;
 
 use crate::{
     event::{EventInfo, EventName},
-    handler::{Call, ErasedHandler, OncePart, States, TransactionCheck, call_and_finish},
+    handler::{Call, ErasedHandler, States, call_and_finish},
     publish::{AnyPublication, PublicationDescriptor},
     raise::Envelope,
     risk::{AcceptedRisks, SetupRisk},
@@ -107,9 +107,8 @@ pub(crate) struct Entry {
     /// Whether a relay may call the handler directly before it writes deliveries. True for batch handlers with a
     /// transaction, because an abandoned call rolls back.
     pub(crate) gets_first_tries: bool,
-    /// The part of the handler that mustn't repeat, if it takes `AtMostOnce` or `Step`.
-    pub(crate) once: Option<OncePart>,
-    pub(crate) transaction_check: Option<TransactionCheck>,
+    pub(crate) has_step: bool,
+    pub(crate) has_transaction: bool,
     /// Whether a call counts towards the relay's `concurrency`.
     pub(crate) takes_slot: bool,
     /// The publication, or `None` if this entry is a handler.
@@ -135,8 +134,8 @@ impl Entry {
             age_limit: None,
             batch_size: None,
             gets_first_tries: false,
-            once: None,
-            transaction_check: None,
+            has_step: false,
+            has_transaction: false,
             takes_slot: true,
             publication: None,
         }
@@ -145,6 +144,11 @@ impl Entry {
     /// Returns the handler's id in the source code, which differs from the stored id after a rename.
     fn name(&self) -> &str {
         self.name.as_deref().unwrap_or(&self.id)
+    }
+
+    /// Returns the first part of the handler's id, which names the system that it feeds.
+    fn system(&self) -> &str {
+        self.name().split('.').next().unwrap_or_default()
     }
 
     /// Whether the risk with this code is accepted for the handler.

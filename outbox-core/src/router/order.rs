@@ -51,9 +51,8 @@ impl Router {
                 shares_with,
                 runs_here: index < self.entries.len(),
             };
-            let prefix = entry.name().split('.').next().unwrap_or_default();
             if !is_accepted(REORDERING) {
-                groups.entry(System::IdPrefix(prefix)).or_default().push(feeder(&|_| true));
+                groups.entry(System::IdPrefix(entry.system())).or_default().push(feeder(&|_| true));
             }
             for (destination, events) in destinations.into_iter().filter(|_| !is_accepted(PUBLICATION_ORDER))
             {

@@ -15,6 +15,7 @@ impl Router {
         let mut risks = self.order_risks(&self.elsewhere);
         risks.extend(registered_events().into_iter().filter_map(|event| unread_version(event, &claimed)));
         risks.extend(self.of_build().filter_map(|entry| old_version(entry, self, &read)));
+        risks.extend(self.of_build().filter_map(|entry| shared_reference(entry, self)));
         risks.extend(self.recurring.iter().flat_map(Recurring::risks));
         risks
     }
@@ -49,6 +50,23 @@ fn old_version(entry: &Entry, router: &Router, read: &BTreeSet<EventName>) -> Op
         "{id} ({location}) takes an older type of {missed}, so it doesn't get the events of that version, which {readers} handles"
     );
     Some(SetupRisk::new("old-version", id, text, "give it the newest type"))
+}
+
+/// Reports a handler whose step gets the same ids as the step of another handler that appears to call the same provider.
+fn shared_reference(entry: &Entry, router: &Router) -> Option<SetupRisk> {
+    let is_rival = |other: &&Entry| {
+        entry.has_step && other.has_step && other.id != entry.id && other.system() == entry.system()
+    };
+    let shares_event =
+        |other: &&Entry| other.readable().any(|event| entry.readable().any(|own| own == event));
+    let other = router.of_build().filter(is_rival).find(shares_event)?.name();
+    let (id, location) = (entry.name(), entry.location);
+    let problem = format!(
+        "the steps of {id} ({location}) and {other} get the same id for an event, so if they call one provider, either can take \
+         the other's effect for its own, and make no call"
+    );
+    let fix = "give each reference a suffix, such as `{id}/fee`, and then accept this risk. Accept it too if they call different providers";
+    Some(SetupRisk::new("shared-reference", id, problem, fix))
 }
 
 /// Reports events with handlers for both sources. Usually an event has one source, and one of the handlers is never called.

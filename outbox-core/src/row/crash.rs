@@ -3,8 +3,8 @@
 //! Usually the relay was killed for an unrelated reason, and its rows run again at full concurrency. But a row can be
 //! the cause, for example because its handler exhausts the memory. So a row that was running in several consecutive
 //! crashes is isolated step by step, until it is certain which row crashes its relay. Only that row becomes a dead
-//! letter. It is claimed once more for that, because only the relay has the information about independent and
-//! at-most-once handlers.
+//! letter. It is claimed once more for that, because only the relay has the information about independent handlers
+//! and steps.
 
 /// How strictly a row is isolated from other rows after it was running in relay crashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -287,13 +287,13 @@ fn after_uncertain_try(outcome: AttemptOutcome, row: &ClaimedRow) -> AttemptOutc
     let failed = refused.map(|(handler, _)| FailedAttempt {
         handler: Some(handler.clone()),
         class: ErrorClass::Uncertain,
-        error: "the first try may have had its effect; the dead letter has its error".to_owned(),
+        error: "an earlier call may have had its effect; the dead letter has its error".to_owned(),
     });
     AttemptOutcome { failed: failed.collect(), ..outcome }
 }
 
 /// Returns the dead-letter transition for a row that was running in too many crashes. `unfinished` reports its
-/// interrupted at-most-once calls.
+/// unfinished calls of steps.
 pub(crate) fn decide_after_crashes(row: &ClaimedRow, mut unfinished: Vec<HandlerReport>) -> Transition {
     let lost = Failure::new(ErrorClass::LeaseExpired, LEASE_EXPIRED);
     unfinished.push(HandlerReport { handler: None, result: Err(lost) });

@@ -12,12 +12,12 @@
 use super::{Control, Pause, RegisteredHandler, coverage::Coverage, repeats::Had};
 pub use super::{
     job::{Job, Omission},
+    past::{Past, PastRow},
     repeats::Repeats,
 };
 use crate::{
     event::{EventName, MessageId},
-    raise::ReceiverIds,
-    row::{ErrorClass, HandlerState, Progress, RowId},
+    row::{HandlerState, RowId},
     tuning::MAX_CHUNK_ROWS,
 };
 use chrono::{DateTime, TimeDelta, Utc};
@@ -29,76 +29,8 @@ use std::{
 /// Maximum number of event ids that a catch-up reports for the events that it omitted.
 const MAX_LISTED_OMISSIONS: usize = 100;
 
-/// The state of a stored event or of its copy for one handler, as read by a catch-up.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Past {
-    /// The row is claimed. An expired lease counts too, because the relay can still write its result.
-    Leased,
-    /// The row is pending, or is an unresolved dead letter.
-    Open,
-    /// The message was dispatched, possibly by a replay that has since been deleted.
-    Dispatched,
-    /// An operator skipped the row.
-    Skipped,
-    /// The event's `give_up_after` expired.
-    TooLate,
-    /// The application cancelled the event, so it counts as never raised.
-    Cancelled,
-}
-
-impl Past {
-    /// Classifies a row by its columns. `has_ended` means that the row is dispatched or resolved.
-    pub fn of(is_leased: bool, has_ended: bool, class: Option<ErrorClass>, operator: Option<&str>) -> Self {
-        match (class, operator) {
-            _ if is_leased => Self::Leased,
-            _ if !has_ended => Self::Open,
-            (Some(ErrorClass::TooLate), _) => Self::TooLate,
-            (Some(ErrorClass::Skipped), Some("the application")) => Self::Cancelled,
-            (Some(_), Some(_)) => Self::Skipped,
-            _ => Self::Dispatched,
-        }
-    }
-
-    /// Refines the state of a delivery by its progress. If the handler's transaction has committed, only the mark is missing.
-    #[must_use]
-    pub fn of_delivery(self, progress: &Progress) -> Self {
-        let is_done = progress.values().any(|state| *state == HandlerState::Done);
-        if is_done && matches!(self, Self::Open | Self::TooLate) { Self::Dispatched } else { self }
-    }
-}
-
-/// A message's original row and the state of its latest replay, as read by a catch-up.
-#[derive(Clone, Debug)]
-pub struct PastRow {
-    /// The id of the row.
-    pub id: RowId,
-    /// The name and version of the row's event.
-    pub event: EventName,
-    /// The ordering key of the row.
-    pub key: Option<String>,
-    /// When the row was dispatched or, for a dead letter, resolved (for example by a skip or a successful replay).
-    pub ended_at: Option<DateTime<Utc>>,
-    /// When the row became a dead letter.
-    pub died_at: Option<DateTime<Utc>>,
-    /// When the newest row of the message last became due. Its last claim came later.
-    pub due_at: DateTime<Utc>,
-    /// The last fencing token of the newest row of the message. A new delivery continues from it, or from a higher one of a
-    /// delivery that it replaces.
-    pub claims: i64,
-    /// The state of the message's latest replay, or of its original row if there is no replay.
-    pub state: Past,
-    /// Whether the newest row of the message is an unresolved dead letter.
-    pub is_dead_letter: bool,
-    /// Whether the event was received and finished without a handler. If a catch-up chooses such a row, the store records the handler
-    /// as done in its progress.
-    pub is_unhandled: bool,
-    /// Whether the row matches the job's header filter. True if the job has no filter.
-    pub has_header: bool,
-    /// The only handlers that get the event, if its backfill has named them.
-    pub receivers: Option<ReceiverIds>,
-    /// The per-handler progress stored in the newest row of the message.
-    pub progress: Progress,
-}
+/// The error of a delivery that replaces an uncertain one.
+pub const STILL_UNCERTAIN: &str = "an earlier call may have had its effect, so the catch-up hasn't called the handler; check that, then skip or replay the event";
 
 /// How far one step of a catch-up got in its scan of the outbox.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -164,6 +96,9 @@ pub struct Step {
     /// The first rows that were left out as [`Omission::Unrecorded`]. The job only counts them, because relays that lack this reason
     /// have to read it too.
     pub(crate) unrecorded: Vec<RowId>,
+    /// The chosen events whose replaced delivery was uncertain. The store flags each new delivery with [`STILL_UNCERTAIN`], as for a
+    /// `Transition::Uncertain`, so that no call is repeated.
+    pub uncertain: BTreeSet<RowId>,
     /// A period in which the handler was paused without a break.
     paused: Option<Range<DateTime<Utc>>>,
     /// The events that the handler had got outside those subscriptions when the job began.
@@ -197,6 +132,7 @@ impl Step {
             known: BTreeSet::new(),
             subscribed: BTreeMap::new(),
             unrecorded: Vec::new(),
+            uncertain: BTreeSet::new(),
             paused: None,
             covered: Vec::new(),
             repeats: Repeats::default(),
@@ -286,7 +222,7 @@ impl Step {
             // The relay that claimed the row may not have the handler.
             Past::Leased if row.key.is_some() && !self.dry_run => true,
             Past::Open if row.is_dead_letter && !self.is_done(row) => row.died_at >= Some(*since),
-            Past::Leased | Past::Open | Past::Cancelled => self.is_done(row),
+            Past::Leased | Past::Open | Past::Uncertain | Past::Cancelled => self.is_done(row),
             Past::Dispatched | Past::Skipped | Past::TooLate => true,
         };
         let is_in_time = match row.ended_at.or(self.unblocked_at(row)) {
@@ -305,7 +241,8 @@ impl Step {
             && self.events.contains_key(&*row.event.name)
     }
 
-    /// Returns the rows to copy into the handler's queue as deliveries, and adds them to the job's counters.
+    /// Returns the rows to copy into the handler's queue as deliveries, and adds them to the job's counters. A new delivery replaces the
+    /// earlier ones of its event, and gets their recorded failures.
     ///
     /// `busy` are the ordering keys that have a claimed row in the outbox. `mixed` are the keys for which the handler
     /// has an open delivery with another event or header than the job selects, or any if the job [is limited](Job::is_limited).
@@ -337,7 +274,8 @@ impl Step {
             let is_overtaken = row.key.is_some()
                 && row.died_at.is_some()
                 && unblocked_at.is_some_and(|at| at < complete_since);
-            match (&row.key, delivery(row.id)) {
+            let is_uncertain = delivery(row.id) == Some(Past::Uncertain);
+            match (&row.key, if is_uncertain { Some(Past::Open) } else { delivery(row.id) }) {
                 (Some(key), _) if !self.dry_run && (row.state == Past::Leased || busy.contains(key)) => {
                     self.job.put_off.insert(key.clone(), row.id.0);
                 }
@@ -366,6 +304,7 @@ impl Step {
                         continue;
                     }
                     self.repeats.add(had, row.ended_at);
+                    self.uncertain.extend(is_uncertain.then_some(row.id));
                     let note = if is_partial(row) { KeyNote::ChosenBehindWaiting } else { KeyNote::Chosen };
                     self.chosen.insert(row.id, note);
                     self.job.oldest = self.job.oldest.into_iter().chain(row.ended_at).min();

@@ -13,8 +13,7 @@ use uuid::{Builder, Version};
 /// The longest time that the token of a step can hold, in milliseconds.
 const MAX_TOKEN_MILLIS: u64 = (1 << 48) - 1;
 
-/// The stored record of a call that mustn't repeat: that of a [`Step`](crate::Step), or of a handler with
-/// [`AtMostOnce`](crate::AtMostOnce). A handler has at most one for each message.
+/// The stored record of the call of a [`Step`](crate::Step). A handler has at most one for each message.
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Effect {
@@ -22,8 +21,8 @@ pub struct Effect {
     pub handler: String,
     /// Whether the handler has finished.
     pub state: EffectState,
-    /// The receipt of a handler with `AtMostOnce`, or the result of a step as JSON. `show` returns an empty text for a
-    /// result, unless the payload was requested.
+    /// The result of an unfinished step as JSON. `show` returns an empty text instead, unless the payload was requested. Other
+    /// records can have a text that is for all operators, such as a receipt that was stored up to 0.2.0.
     pub receipt: Option<String>,
     /// When the call began.
     pub started_at: DateTime<Utc>,
@@ -36,6 +35,9 @@ pub struct Effect {
 }
 
 impl Effect {
+    /// The receipt of a handler that has finished without the result of its call.
+    pub(crate) const UNUSED: &str = "(the result went unused)";
+
     /// Creates a record with the state `Started` and a new token.
     #[doc(hidden)]
     pub fn started(handler: &str, replay: u32, started_at: DateTime<Utc>) -> Self {
@@ -65,6 +67,12 @@ impl Effect {
     /// Whether the effect has happened, and the handler hasn't finished. A plain replay doesn't repeat such a call.
     pub fn has_result(&self) -> bool {
         self.state != EffectState::Done && self.receipt.is_some()
+    }
+
+    /// Returns the JSON from which a step reads its result. A receipt becomes a string.
+    pub(crate) fn result_json(&self) -> Option<String> {
+        let text = self.receipt.clone().filter(|text| !text.is_empty())?;
+        Some(if self.is_step() { text } else { serde_json::Value::String(text).to_string() })
     }
 
     /// Returns the end of the settling time, if the step asks its provider for the result. Until then, it makes no

@@ -13,6 +13,7 @@ mod effect;
 mod error;
 mod header;
 mod job;
+mod past;
 mod permits;
 mod purge_cursor;
 mod queue;
@@ -256,7 +257,7 @@ pub trait OutboxStore: Send + Sync + 'static {
     async fn open_queue_keys(&self, keys: &BTreeSet<String>) -> Result<BTreeSet<String>, StoreError>;
 
     /// Returns, for each of these outbox rows, the next unfinished row of its ordering key that the handler has already had: the
-    /// row's progress lists the handler, or an at-most-once call is recorded. Replays don't count, nor do rows whose
+    /// row's progress lists the handler, or the call of a step is recorded. Replays don't count, nor do rows whose
     /// [receivers](crate::spi::ReceiverIds) omit the handler. A search can stop at a row that was never claimed. `rows` has each row with
     /// its key.
     ///

@@ -56,7 +56,7 @@ impl Repeats {
     /// Explains the repeats to an operator. `parameter` is the tool's name for `until`.
     pub fn describe(&self, parameter: &str) -> String {
         let known = match self.count {
-            0 => "None of them is known to have reached the handler.".to_owned(),
+            0 => "The handler isn't known to have finished any of them.".to_owned(),
             count => format!(
                 "{count} of them finished after the handler was subscribed, or were in an earlier catch-up."
             ),

@@ -116,7 +116,7 @@ pub enum PurgeTarget {
     /// of an event that was skipped before its due time counts from that time.
     Resolved,
     /// The failure history of rows that are dispatched, resolved or deleted, and the [records](super::Effect) of
-    /// at-most-once handler calls for deleted messages.
+    /// the calls of steps for deleted messages.
     History,
     /// Lock records of ordering keys that no transaction has used recently.
     Keys,

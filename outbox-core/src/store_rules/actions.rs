@@ -43,7 +43,7 @@ pub fn consent(dead: &OutboxRow, repeat: Repeat) -> Consent<'_> {
     Consent { repeat, event_type: &dead.envelope.event_type, class, progress: &dead.progress }
 }
 
-/// Creates an `Uncertain` effect record, which keeps an at-most-once handler from being called without an operator's consent.
+/// Creates an `Uncertain` effect record, which keeps a step from calling without an operator's consent.
 pub fn forbidden_call(handler: &str, now: DateTime<Utc>) -> Effect {
     Effect { state: EffectState::Uncertain, ..Effect::started(handler, 0, now) }
 }

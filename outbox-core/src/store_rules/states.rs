@@ -152,5 +152,7 @@ pub fn past_row(row: &OutboxRow, newest: &OutboxRow, has_header: bool) -> PastRo
 /// Classifies the state of a row for a catch-up.
 pub fn past(row: &OutboxRow) -> Past {
     let class = row.last_error.as_ref().map(|(class, _)| *class);
-    Past::of(row.lease.is_some(), !is_open(row), class, row.operated.as_ref().map(|action| &*action.by))
+    let past =
+        Past::of(row.lease.is_some(), !is_open(row), class, row.operated.as_ref().map(|action| &*action.by));
+    if is_delivery(row) { past.of_delivery(&row.progress, class) } else { past }
 }

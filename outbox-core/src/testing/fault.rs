@@ -32,7 +32,7 @@ use tokio::sync::Notify;
 pub enum FaultPoint {
     /// After rows are claimed, before a handler runs.
     AfterClaim,
-    /// After the call of a `Step` or of a handler with `AtMostOnce` is recorded, before it is made.
+    /// After the call of a `Step` is recorded, before it is made.
     BeforeCall,
     /// After such a call has returned, before its result is stored.
     AfterCall,

@@ -61,7 +61,7 @@ pub(crate) enum Name {
     Keys,
     /// The expiry times of renewed leases, which are stored apart from their rows.
     Leases,
-    /// The records of at-most-once handler calls.
+    /// The records of the calls of steps.
     Effects,
     /// The ids of received events, for deduplication.
     Inbox,

@@ -5,7 +5,7 @@
 
 use super::{
     control::{self, CATCH_UP, to_json},
-    deliveries, history,
+    deliveries,
     holds::Hold,
     purge, turns,
 };
@@ -14,7 +14,9 @@ use crate::{
         Db, MAX_TRANSACTION_BYTES, Name, Query, Result, Time, Update, back_off_after_conflict, is_cache_full,
         number,
     },
-    rows::{Fields, Stored, by_ids, copies_of, date, first_replays, first_rows, lock, of_messages, read},
+    rows::{
+        Fields, Stored, by_ids, copies_of, date, first_replays, first_rows, ids, lock, of_messages, read,
+    },
     setup::index,
 };
 use mongodb::bson::{Document, doc};
@@ -23,9 +25,9 @@ use outbox_core::{
     operate::HandlerState,
     spi::{
         MAX_CANDIDATES,
-        catch_up::{Job, PastRow, Reached, Step},
+        catch_up::{Job, PastRow, Reached, STILL_UNCERTAIN, Step},
         delivery::{Table, queue_key, queue_name},
-        store_rules::{is_unhandled, new_delivery, operated, past, past_row},
+        store_rules::{is_unhandled, new_delivery, operated, past, past_row, set_uncertain},
     },
 };
 use std::{
@@ -131,20 +133,16 @@ async fn apply_step(tx: Db, mut step: Step, scanned: i64, hold: &Hold, now: Time
     let matters = |row: &&PastRow| step.wants(row) && (step.dry_run || copies.contains_key(&row.id));
     let checked = rows.iter().filter(matters).filter_map(|row| row.key.clone()).collect();
     let mixed = mixed_keys(&tx, &step.job, &checked).await?;
-    let delivery = |id| {
-        copies
-            .get(&id)
-            .and_then(|copies| copies.last())
-            .map(|copy| past(&copy.row).of_delivery(&copy.row.progress))
-    };
+    let delivery = |id| Some(past(&copies.get(&id)?.last()?.row));
     let chosen = step.choose(&rows, &busy, &mixed, purge::deleted_until(&tx).await?, delivery);
     if !step.dry_run {
         let replaced = chosen.iter().filter_map(|id| copies.get(id)).flatten();
-        history::delete_with_rows(&tx, Table::Deliveries, replaced.collect::<Vec<_>>()).await?;
+        tx.delete(Name::Rows(Table::Deliveries), ids(replaced.map(Stored::id)), doc! {}).await?;
         let token = |row: &PastRow| {
             copies.get(&row.id).into_iter().flatten().map(|copy| copy.row.claims).fold(row.claims, i64::max)
         };
         add(&tx, &step, chosen, rows.iter().map(|row| (row.id, token(row))).collect(), now).await?;
+        move_history(&tx, &step.job.handler, &firsts, &copies).await?;
     }
     step.advance(&rows);
     if step.is_stored {
@@ -297,6 +295,28 @@ async fn deliveries_of(tx: &Db, handler: &str, rows: &[Stored]) -> Result<BTreeM
     Ok(by_row)
 }
 
+/// Gives the failures of the deliveries in `earlier` to the deliveries that have replaced them.
+async fn move_history(
+    tx: &Db,
+    handler: &str,
+    rows: &[Stored],
+    earlier: &BTreeMap<RowId, Vec<Stored>>,
+) -> Result<()> {
+    if earlier.is_empty() {
+        return Ok(());
+    }
+    let update = |(event, copies): (RowId, Vec<Stored>)| {
+        let new = copies.first()?.id();
+        let old = earlier.get(&event).filter(|old| old[0].id() != new)?;
+        Some(Update::many(
+            doc! { "row": { "$in": ids(old.iter().map(Stored::id)) } },
+            doc! { "$set": { "row": new.0 } },
+        ))
+    };
+    let updates = deliveries_of(tx, handler, rows).await?.into_iter().filter_map(update).collect();
+    tx.update(Name::Attempts(Table::Deliveries), updates).await.map(drop)
+}
+
 /// Adds the deliveries of the chosen events. `tokens` has the fencing token from which each continues.
 async fn add(
     tx: &Db,
@@ -318,9 +338,12 @@ async fn add(
     tx.update(Name::Rows(Table::Outbox), updates).await?;
     let action = operated(&step.job.by, step.job.reason.as_deref());
     let delivery = |stored: Stored| {
-        let claims = tokens[&stored.id()];
+        let id = stored.id();
         let mut delivery = new_delivery(handler, &stored.into_row()?, Some(action.clone()), now);
-        (delivery.give_up_at, delivery.claims) = (None, claims);
+        (delivery.give_up_at, delivery.claims) = (None, tokens[&id]);
+        if step.uncertain.contains(&id) {
+            set_uncertain(&mut delivery, handler, STILL_UNCERTAIN);
+        }
         Ok(delivery)
     };
     deliveries::add(tx, rows.into_iter().map(delivery).collect::<Result<_>>()?, now).await?;

@@ -81,8 +81,8 @@ pub(super) async fn add(tx: &Db, mut new: Vec<OutboxRow>, now: Time) -> Result<(
     insert(tx, Table::Deliveries, new).await.map(drop)
 }
 
-/// Assigns new message ids to deliveries whose ids were reused by new events after a purge. The records of at-most-once
-/// handler calls are copied to the new ids. An at-most-once handler without such a record then runs only with an
+/// Assigns new message ids to deliveries whose ids were reused by new events after a purge. The records of steps
+/// are copied to the new ids. A step without such a record then calls only with an
 /// operator's consent.
 async fn reassign_message_ids(tx: &Db, deliveries: Vec<Stored>, now: Time) -> Result<()> {
     let mut by_message: BTreeMap<MessageId, Vec<Stored>> = BTreeMap::new();

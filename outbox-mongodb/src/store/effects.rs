@@ -1,4 +1,4 @@
-//! Stores the records of at-most-once handler calls.
+//! Stores the records of the calls of steps.
 
 use crate::{
     db::{Db, Name, Result, Time, Update},
@@ -75,7 +75,7 @@ pub(super) async fn called(db: &Db, handler: &str, messages: Vec<MessageId>) -> 
     Ok(found.iter().filter_map(|call| Reader::new(call).uuid("message_id").map(MessageId::from)).collect())
 }
 
-/// Parses the record of an at-most-once call. An unreadable record counts as a started call, so that the call
+/// Parses the record of a call. An unreadable record counts as a started call, so that the call
 /// is never repeated.
 fn effect(document: &Document) -> Effect {
     let reader = Reader::new(document);
@@ -89,7 +89,7 @@ fn effect(document: &Document) -> Effect {
     effect
 }
 
-/// Stores records that keep each at-most-once handler from being called for its message without an operator's consent.
+/// Stores records that keep the step of each handler from calling for its message without an operator's consent.
 /// A handler's existing call record is left unchanged.
 pub(super) async fn forbid_calls(tx: &Db, calls: Vec<(MessageId, String)>, now: Time) -> Result<()> {
     let records = calls.iter().map(|(message, handler)| added(*message, &forbidden_call(handler, now)));
@@ -108,7 +108,7 @@ pub(super) async fn allow_repeats(tx: &Db, mut consents: Vec<(MessageId, Consent
     tx.delete(Name::Effects, ids, doc! {}).await.map(drop)
 }
 
-/// Copies the at-most-once call records of a message to its new message id.
+/// Copies the recorded calls of a message to its new message id.
 pub(super) async fn copy(tx: &Db, from: MessageId, to: MessageId) -> Result<()> {
     let copies =
         of_message(tx, from).await?.into_iter().map(|effect| added(to, &effect.for_new_id())).collect();

@@ -10,7 +10,7 @@ mod unstoppable;
 use crate::{handler_pool::HandlerPool, save::OutboxTransaction};
 use call_transaction::CallTransaction;
 use end::TransactionFinisher;
-use outbox_core::{Call, FromMessage, HandlerError, Requirement, spi::HandlerFuture};
+use outbox_core::{Call, FromMessage, HandlerError, Requirement};
 use sea_orm::{DatabaseTransaction, DbErr};
 use std::{fmt, sync::Arc};
 
@@ -106,31 +106,15 @@ impl Tx {
 
 impl FromMessage for Tx {
     fn from_message(call: &Call) -> Result<Self, HandlerError> {
-        let pool = handler_pool(call)?;
+        let missing = "the router has no `HandlerPool`; add it with `.state(HandlerPool::new(db))`";
+        let pool = call.state().ok_or_else(|| HandlerError::transient(missing))?;
         let end = || TransactionFinisher::new(CallTransaction::new(pool, call), call.verdicts().clone());
         Ok(Self(call.finish_with(end)?.call()))
     }
 
     fn requires() -> Vec<Requirement> {
-        vec![Requirement::state::<HandlerPool>().for_transaction().checked_by(try_to_begin)]
+        vec![Requirement::state::<HandlerPool>().for_transaction()]
     }
-}
-
-fn handler_pool(call: &Call) -> Result<HandlerPool, HandlerError> {
-    let missing = "the router has no `HandlerPool`; add it with `.state(HandlerPool::new(db))`";
-    call.state().ok_or_else(|| HandlerError::transient(missing))
-}
-
-/// Begins a transaction, and rolls it back.
-fn try_to_begin(call: &Call) -> Result<HandlerFuture, HandlerError> {
-    let tx = CallTransaction::new(handler_pool(call)?, call);
-    Ok(Box::pin(async move {
-        match tx.begin().await.map(drop) {
-            Ok(()) => Ok(tx.rollback().await?),
-            Err(error) if tx.lacks_connection() => Err(HandlerError::unavailable(error)),
-            Err(error) => Err(error.into()),
-        }
-    }))
 }
 
 impl outbox_core::BatchArgument for Tx {}

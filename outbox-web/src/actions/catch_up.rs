@@ -220,6 +220,7 @@ fn warnings(report: &CatchUpReport) -> Vec<ResultNote> {
         let repeats = report.repeats.describe("until");
         notes.push(ResultNote::plain(format!("{} selected. {repeats}", plural(report.events, "event"))));
     }
+    notes.extend(report.calls.lines().into_iter().map(|line| ResultNote::problem(line + ".")));
     if !report.newer_keys.is_empty() {
         let keys = key_list(&report.newer_keys);
         notes.push(ResultNote::plain(format!(

@@ -1,10 +1,12 @@
-//! Counts the events that match a filter, for a confirmation page.
+//! Reads the selected events, or counts those that match a filter, for a confirmation page.
 
 use crate::{context::Context, failure::Failure, filter::invalid, params::Params, text::number};
+use axum::http::StatusCode;
 use chrono::{DateTime, SecondsFormat, Utc};
 use outbox_core::{
     RowId, StoreError,
     operate::{ListFilter, ListRequest, ListedRow, MatchedRows, Matches},
+    spi::{AffectedCalls, CallAction, rows_by_id},
 };
 use std::{
     collections::BTreeSet,
@@ -23,7 +25,7 @@ const MAX_CONFIRMED_IDS: usize = 100_000;
 /// The form field with the confirmed ids, each as its difference from the previous one.
 pub(super) const CONFIRMED_FIELD: &str = "confirmed";
 
-/// The events that match a filter.
+/// The events that an operator has selected, or that match a filter.
 #[derive(Default)]
 pub(super) struct Counted {
     /// The oldest events.
@@ -35,12 +37,18 @@ pub(super) struct Counted {
     pub(super) has_more: bool,
     /// The number of events that the filter has left out because their history has an uncertain handler.
     pub(super) uncertain: u64,
-    /// The uncertain handlers of all events, including those that were left out.
-    pub(super) uncertain_handlers: BTreeSet<String>,
+    /// The calls of all counted events, including those that were left out.
+    pub(super) calls: AffectedCalls,
 }
 
 impl Counted {
-    pub(super) async fn read(cx: &Context, filter: &ListFilter, now: DateTime<Utc>) -> Result<Self, Failure> {
+    /// Counts the events, and finds the calls that `action` affects.
+    pub(super) async fn read(
+        cx: &Context,
+        filter: &ListFilter,
+        action: Option<CallAction>,
+        now: DateTime<Utc>,
+    ) -> Result<Self, Failure> {
         let started = Instant::now();
         let mut counted = Self::default();
         let mut matches = Matches::new(filter).at(Some(now));
@@ -54,11 +62,49 @@ impl Counted {
             counted.total += batch.rows.len() as u64;
             counted.ids.extend(batch.ids().into_iter().take(MAX_CONFIRMED_IDS - counted.ids.len()));
             counted.uncertain += batch.uncertain.len() as u64;
-            let handlers = batch.rows.iter().chain(&batch.uncertain).flat_map(|row| &row.uncertain_handlers);
-            counted.uncertain_handlers.extend(handlers.cloned());
+            counted.add_calls(cx, action, [&batch.rows[..], &batch.uncertain].concat()).await?;
             counted.rows.extend(batch.rows.into_iter().take(MAX_LISTED_EVENTS - counted.rows.len()));
         }
         Ok(counted)
+    }
+
+    /// Reads the events with these ids, and the calls that `action` affects. It leaves out events that don't exist, and fails if none does.
+    pub(super) async fn of_ids(
+        cx: &Context,
+        ids: &BTreeSet<RowId>,
+        action: Option<CallAction>,
+    ) -> Result<Self, Failure> {
+        let ids = Vec::from_iter(ids.iter().copied());
+        let read = cx.shared.query(|store| async move {
+            match (rows_by_id(&*store, &ids).await?, &ids[..]) {
+                // The error says whether the event is missing or unreadable.
+                (rows, [only]) if rows.is_empty() => store.show(*only, false).await.map(|_| rows),
+                (rows, _) => Ok(rows),
+            }
+        });
+        let rows = read.await?;
+        if rows.is_empty() {
+            return Err(Failure::new(
+                StatusCode::BAD_REQUEST,
+                "No event is selected",
+                "Go back and select some.",
+            ));
+        }
+        let mut counted = Self { total: rows.len() as u64, rows: rows.clone(), ..Self::default() };
+        counted.add_calls(cx, action, rows).await.map(|()| counted)
+    }
+
+    async fn add_calls(
+        &mut self,
+        cx: &Context,
+        action: Option<CallAction>,
+        rows: Vec<ListedRow>,
+    ) -> Result<(), Failure> {
+        let Some(action) = action else { return Ok(()) };
+        let mut calls = std::mem::take(&mut self.calls);
+        let add =
+            cx.shared.query(|store| async move { calls.add(&*store, action, &rows).await.map(|()| calls) });
+        add.await.map(|calls| self.calls = calls)
     }
 
     /// Whether [`rows`](Self::rows) has all events.

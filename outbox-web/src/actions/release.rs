@@ -2,6 +2,7 @@
 
 use super::{
     Fields,
+    counted::Counted,
     selected::{self, Confirmation},
 };
 use crate::{access::Permission, context::Cx, failure::Failure, params::Params, parts::when};
@@ -10,10 +11,10 @@ use maud::html;
 
 pub(crate) async fn check(Extension(cx): Cx) -> Result<Response, Failure> {
     cx.require(Permission::Act)?;
-    let events = selected::read(&cx, &cx.params.ids()?).await?;
+    let events = Counted::of_ids(&cx, &cx.params.ids()?, None).await?;
     let now = cx.snapshot()?.now();
     let claims =
-        events.iter().filter_map(|event| Some((event.claimed_by.as_ref()?, event.lease_expires_at?)));
+        events.rows.iter().filter_map(|event| Some((event.claimed_by.as_ref()?, event.lease_expires_at?)));
     let facts = html! {
         section.card { dl { @for (relay, expired) in claims {
             dt { "Relay" } dd { code { (relay) } " left it. The lease expired " (when(expired, now)) }
@@ -21,7 +22,7 @@ pub(crate) async fn check(Extension(cx): Cx) -> Result<Response, Failure> {
     };
     let note = "Another relay will handle it again. The lost attempt counts.";
     let confirmation = Confirmation { path: "release", verb: "Release", note, reason: None, facts };
-    selected::check(&cx, &events, &confirmation, None)
+    selected::check(&cx, &events, &[], &confirmation, None)
 }
 
 pub(crate) async fn run(Extension(cx): Cx, Form(fields): Fields) -> Result<Response, Failure> {

@@ -6,12 +6,15 @@ use axum::response::Response;
 use outbox_core::{
     RowId, StoreError,
     operate::{Repair, RepairReport, Repeat},
-    spi::{RepairSteps, ReplayOrder, rows_by_id},
+    spi::{CallAction, RepairSteps, ReplayOrder, rows_by_id},
 };
 use std::{collections::BTreeSet, sync::Arc};
 
 /// The most refusals of a batch for which the console looks up who was faster.
 const MAX_EXPLAINED_REFUSALS: usize = 20;
+
+/// The console never deletes a stored result.
+pub(super) const REPLAY: CallAction = CallAction::Replay(Repeat::UncertainCalls);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RepairKind {

@@ -2,9 +2,10 @@
 
 use super::{
     Fields,
-    repair::RepairKind,
+    counted::Counted,
+    repair::{REPLAY, RepairKind},
     replay_many,
-    selected::{self, Confirmation},
+    selected::{self, CALL_AGAIN_FIELD, Confirmation},
 };
 use crate::{
     access::Permission,
@@ -12,7 +13,7 @@ use crate::{
     failure::Failure,
     params::Params,
 };
-use axum::{Extension, Form, response::Response};
+use axum::{Extension, Form, http::StatusCode, response::Response};
 use maud::html;
 use outbox_core::{ErrorClass, RowId};
 use std::collections::BTreeSet;
@@ -38,6 +39,12 @@ pub(crate) async fn run(Extension(cx): Cx, Form(fields): Fields) -> Result<Respo
     if ids.len() > 1 && reason.is_none() {
         return confirmation_page(&cx, &ids, Some("Say why you replay them.")).await;
     }
+    if fields.get(CALL_AGAIN_FIELD).is_none()
+        && Counted::of_ids(&cx, &ids, Some(REPLAY)).await?.calls.calls_again()
+    {
+        let text = "The replay would repeat a call that may have had its effect. Go back, reload the page, and tick “Call again”.";
+        return Err(Failure::new(StatusCode::UNPROCESSABLE_ENTITY, "Nothing was changed", text));
+    }
     RepairKind::Replay.of_selected(&cx, ids, reason).await
 }
 
@@ -46,7 +53,8 @@ async fn confirmation_page(
     ids: &BTreeSet<RowId>,
     problem: Option<&str>,
 ) -> Result<Response, Failure> {
-    let events = selected::read(cx, ids).await?;
+    let counted = Counted::of_ids(cx, ids, Some(REPLAY)).await?;
+    let events = &counted.rows;
     let has = |class: ErrorClass| events.iter().any(|row| row.error_class.as_deref() == Some(class.as_str()));
     let note = if has(ErrorClass::Uncertain) {
         "The effect may have happened already. Check the other system first."
@@ -55,12 +63,8 @@ async fn confirmation_page(
     } else {
         "Handlers that have succeeded don’t run again."
     };
-    let facts = html! { section.card { dl { (selected::handlers(cx, &events)?) } } };
+    let facts = html! { section.card { dl { (selected::handlers(cx, events)?) } } };
     let reason = Some(ids.len() > 1);
-    selected::check(
-        cx,
-        &events,
-        &Confirmation { path: "replay", verb: "Replay", note, reason, facts },
-        problem,
-    )
+    let confirmation = Confirmation { path: "replay", verb: "Replay", note, reason, facts };
+    selected::check(cx, &counted, &[], &confirmation, problem)
 }

@@ -3,7 +3,7 @@
 use super::{
     already_replayed,
     counted::Counted,
-    repair::RepairKind,
+    repair::{REPLAY, RepairKind},
     selected,
     steps::{self, StepProgress, were},
 };
@@ -53,15 +53,9 @@ pub(super) async fn check(cx: &Context, problem: Option<&str>) -> Result<Respons
     let filter = filter(cx, now)?;
     let mut list = matching(&filter, now);
     let left_out = list.exclude_uncertain();
-    let counted = Counted::read(cx, &list, now).await?;
-    let mut others = Counted::default();
-    if let Some(left_out) = left_out {
-        others = Counted::read(cx, &left_out, now).await?;
-    }
-    let uncertain = counted.uncertain + others.total;
-    let repeated: Vec<_> =
-        counted.uncertain_handlers.union(&others.uncertain_handlers).map(String::as_str).collect();
-    let repeated = repeated.join(", ");
+    let counted = Counted::read(cx, &list, Some(REPLAY), now).await?;
+    let others = Counted::read(cx, &left_out, Some(REPLAY), now).await?;
+    let (uncertain, has_more) = (counted.uncertain + others.total, counted.has_more || others.has_more);
     let (n, some) = (counted.total, counted.number());
     let is_only_uncertain = n == 0 && uncertain > 0;
     let (title, button, described) = if is_only_uncertain {
@@ -78,6 +72,7 @@ pub(super) async fn check(cx: &Context, problem: Option<&str>) -> Result<Respons
         div.narrow {
             @if !described.is_listed() { p { "These facts describe the oldest " (number(described.rows.len() as u64)) "." } }
             (facts(cx, &filter, &described.rows, now)?)
+            (selected::calls_card(&[others.calls.lines(), counted.calls.lines()].concat(), has_more))
             p { a href=(filter.list_link(DEAD.name, &[])) { "See the events" } }
             @if n + uncertain > 0 {
                 form.act method="post" {
@@ -88,9 +83,8 @@ pub(super) async fn check(cx: &Context, problem: Option<&str>) -> Result<Respons
                         label.check {
                             input type="checkbox" name="uncertain" value=(uncertain) required[is_only_uncertain];
                             @if is_only_uncertain { " Replay " } @else { " Also replay " }
-                            @if counted.has_more || others.has_more { "at least " } (plural(uncertain, "uncertain event"))
-                            @if !repeated.is_empty() { ", which calls " (repeated) " again, unless the call has a stored result or its provider can be asked" }
-                            ". The effect may have happened: check the other system first."
+                            @if has_more { "at least " } (plural(uncertain, "uncertain event"))
+                            @if has_more || counted.calls.calls_again() || others.calls.calls_again() { ", and call again. I have checked that these calls may be repeated" } "."
                         }
                     }
                     div.buttons {

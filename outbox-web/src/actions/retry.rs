@@ -30,10 +30,10 @@ pub(crate) async fn check(Extension(cx): Cx) -> Result<Response, Failure> {
     }
     cx.require(Permission::Act)?;
     let now = cx.snapshot()?.now();
-    let counted = Counted::read(&cx, &filter(&cx, now)?, now).await?;
+    let counted = Counted::read(&cx, &filter(&cx, now)?, None, now).await?;
     let note = "A relay tries them as soon as it can.";
     let confirmation = Confirmation { path: "retry", verb: "Retry", note, reason: None, facts: html! {} };
-    selected::check_matches(&cx, &counted, &counted.fields(now), &confirmation, None)
+    selected::check(&cx, &counted, &counted.fields(now), &confirmation, None)
 }
 
 fn filter(cx: &Context, now: DateTime<Utc>) -> Result<ListFilter, Failure> {

@@ -20,13 +20,15 @@ use chrono::{DateTime, Utc};
 use maud::{Markup, html};
 use outbox_core::{
     RowId,
-    operate::{ListedRow, RowDetails},
-    spi::as_listed,
+    operate::{HandlerState, ListedRow, RowDetails},
 };
 use std::collections::BTreeSet;
 
 /// The number of events that a confirmation page shows if it can't list all.
 const SAMPLE_EVENTS: usize = 20;
+
+/// The tick box with which an operator allows an action to call again.
+pub(super) const CALL_AGAIN_FIELD: &str = "call-again";
 
 /// The contents of the confirmation page for an action on selected events.
 pub(super) struct Confirmation<'a> {
@@ -42,26 +44,6 @@ pub(super) struct Confirmation<'a> {
     pub(super) facts: Markup,
 }
 
-/// Loads the selected events. If several are selected, events that don't exist are left out.
-pub(super) async fn read(cx: &Context, ids: &BTreeSet<RowId>) -> Result<Vec<ListedRow>, Failure> {
-    let mut found = Vec::new();
-    for id in ids {
-        match show(cx, *id).await {
-            Ok(details) => found.push(as_listed(details)),
-            Err(failure) if failure.status == StatusCode::NOT_FOUND && ids.len() > 1 => {}
-            Err(failure) => return Err(failure),
-        }
-    }
-    if found.is_empty() {
-        return Err(Failure::new(
-            StatusCode::BAD_REQUEST,
-            "No event is selected",
-            "Go back and select some.",
-        ));
-    }
-    Ok(found)
-}
-
 /// Parses the filter of an action on all matches. Rejects empty values, for example in the link of an alert, because
 /// they would select everything.
 pub(super) fn filter(cx: &Context, now: DateTime<Utc>) -> Result<Filter, Failure> {
@@ -71,59 +53,25 @@ pub(super) fn filter(cx: &Context, now: DateTime<Utc>) -> Result<Filter, Failure
     empty.map_or(Ok(filter), |(name, value)| Err(invalid(name, value)))
 }
 
-/// Renders the confirmation page for the events that match a filter. If it can list them all, it holds their ids. Otherwise
-/// its form begins the action's [steps](super::steps) with `fields`. Both leave out events that arrive later.
-pub(super) fn check_matches(
+/// Renders the confirmation page for an action. If it can list all events, it holds their ids. Otherwise its form is posted to the
+/// page's URL, which has the filter, and begins the action's [steps](super::steps) with `fields`. Both leave out events that arrive
+/// later. `problem` is a validation error for the reason field.
+pub(super) fn check(
     cx: &Context,
     counted: &Counted,
     fields: &[(&str, String)],
     confirmation: &Confirmation<'_>,
     problem: Option<&str>,
 ) -> Result<Response, Failure> {
-    if counted.total == 0 {
-        return Err(Failure::new(StatusCode::NOT_FOUND, "No event matches", "There is nothing to do."));
-    }
-    if counted.is_listed() {
-        return check(cx, &counted.rows, confirmation, problem);
-    }
-    let what = format!("{} events", counted.number());
-    let form = ConfirmationForm { what, fields, is_complete: false };
-    page(cx, &counted.rows[..SAMPLE_EVENTS], &form, confirmation, problem)
-}
-
-/// What the form of a confirmation page acts on.
-struct ConfirmationForm<'a> {
-    /// The object of the verb, such as "3 events".
-    what: String,
-    fields: &'a [(&'a str, String)],
-    /// Whether the page lists all events. If it doesn't, the form is posted to the page's URL, which has the filter.
-    is_complete: bool,
-}
-
-/// Renders the confirmation page for an action on `events`. `problem` is a validation error for the reason field.
-pub(super) fn check(
-    cx: &Context,
-    events: &[ListedRow],
-    confirmation: &Confirmation<'_>,
-    problem: Option<&str>,
-) -> Result<Response, Failure> {
-    let what = match events {
+    let (now, is_listed) = (cx.snapshot()?.now(), counted.is_listed());
+    let what = match &counted.rows[..] {
+        [] => return Err(Failure::new(StatusCode::NOT_FOUND, "No event matches", "There is nothing to do.")),
         [only] => format!("event {}", only.id),
-        _ => plural(events.len() as u64, "event"),
+        _ => format!("{} events", counted.number()),
     };
-    let ids: Vec<_> = events.iter().map(|event| ("id", event.id.to_string())).collect();
-    page(cx, events, &ConfirmationForm { what, fields: &ids, is_complete: true }, confirmation, problem)
-}
-
-fn page(
-    cx: &Context,
-    events: &[ListedRow],
-    form: &ConfirmationForm<'_>,
-    confirmation: &Confirmation<'_>,
-    problem: Option<&str>,
-) -> Result<Response, Failure> {
-    let now = cx.snapshot()?.now();
-    let what = &form.what;
+    let ids: Vec<_> = counted.rows.iter().map(|event| ("id", event.id.to_string())).collect();
+    let (events, fields) =
+        if is_listed { (&counted.rows[..], &ids[..]) } else { (&counted.rows[..SAMPLE_EVENTS], fields) };
     let title = format!("{} {what}?", confirmation.verb);
     let is_final = confirmation.path == "skip";
     let main = html! {
@@ -132,15 +80,19 @@ fn page(
         p.lead { "Nothing has been changed yet. " (confirmation.note) }
         div.narrow {
             (confirmation.facts)
-            @if !form.is_complete { p { "These are the oldest " (events.len()) " of " (what) "." } }
+            (calls_card(&counted.calls.lines(), counted.has_more))
+            @if !is_listed { p { "These are the oldest " (events.len()) " of " (what) "." } }
             section.card { table.cards {
                 thead { tr { th { "Event" } th { "State" } th { "Error" } } }
                 tbody { @for event in events { (row(event, now)) } }
             } }
-            form.act method="post" action=[form.is_complete.then_some(confirmation.path)] {
+            form.act method="post" action=[is_listed.then_some(confirmation.path)] {
                 (submission())
-                (hidden(form.fields.iter().map(|(name, value)| (*name, &**value))))
+                (hidden(fields.iter().map(|(name, value)| (*name, &**value))))
                 @if let Some(is_required) = confirmation.reason { (reason_field("", is_required, problem)) }
+                @if counted.calls.calls_again() {
+                    label.check { input type="checkbox" name=(CALL_AGAIN_FIELD) required; " Call again. I have checked that these calls may be repeated." }
+                }
                 div.buttons {
                     button.primary[!is_final].bad[is_final] { (confirmation.verb) " " (what) }
                     a.button href="events" { "Cancel" }
@@ -151,6 +103,15 @@ fn page(
     let page = Page::fixed(&title, Tab::Events).show(cx, &main);
     let status = if problem.is_some() { StatusCode::UNPROCESSABLE_ENTITY } else { StatusCode::OK };
     Ok((status, page).into_response())
+}
+
+/// Renders what an action does with the calls that mustn't repeat. `has_more` means that not all events were examined.
+pub(super) fn calls_card(lines: &[String], has_more: bool) -> Markup {
+    html! { @if !lines.is_empty() { section.card.text #calls {
+        h2 { "Calls that mustn’t repeat" }
+        @for line in lines { p { (line) "." } }
+        @if has_more { p { "The events that weren’t counted can have further calls." } }
+    } } }
 }
 
 fn row(row: &ListedRow, now: DateTime<Utc>) -> Markup {
@@ -169,16 +130,14 @@ pub(super) fn handlers(cx: &Context, events: &[ListedRow]) -> Result<Markup, Fai
     let mut run = BTreeSet::new();
     let mut done = BTreeSet::new();
     for row in events {
-        let progress = row.handler_progress.as_deref().unwrap_or("{}");
-        let progress: serde_json::Value = serde_json::from_str(progress).unwrap_or_default();
+        let progress = row.progress();
         let sets = relays.iter().flat_map(|relay| &relay.handlers);
         let own = sets.filter(|(event, _)| event.to_string() == row.event_name()).flat_map(|(_, ids)| ids);
         for id in own.filter(|id| row.handler.as_ref().is_none_or(|only| only == *id)) {
-            let has_succeeded = progress[id.as_str()] == "done";
+            let has_succeeded = progress.get(id) == Some(&HandlerState::Done);
             if has_succeeded { &mut done } else { &mut run }.insert(id.as_str());
         }
     }
-    let uncertain = uncertain_handlers(events);
     let is_split = done.intersection(&run).next().is_some();
     Ok(html! {
         dt { "Will run" }
@@ -187,22 +146,11 @@ pub(super) fn handlers(cx: &Context, events: &[ListedRow]) -> Result<Markup, Fai
             @for id in &run { div { code { (id) } } }
             @if is_split { span.muted { "unless it already succeeded" } }
         }
-        @if !uncertain.is_empty() {
-            dt { "Uncertain" }
-            dd { code { (uncertain) } span.second { "The replay repeats a call whose effect may have happened, unless it has a stored result or its provider can be asked." } }
-        }
         @if done.difference(&run).next().is_some() {
             dt { "Won’t run" }
             dd { @for id in done.difference(&run) { div { code { (id) } } } span.muted { "already succeeded" } }
         }
     })
-}
-
-/// Lists the handlers for which any of the events is uncertain.
-fn uncertain_handlers(events: &[ListedRow]) -> String {
-    let ids: BTreeSet<_> =
-        events.iter().flat_map(|row| &row.uncertain_handlers).map(String::as_str).collect();
-    Vec::from_iter(ids).join(", ")
 }
 
 async fn show(cx: &Context, id: RowId) -> Result<RowDetails, Failure> {

@@ -16,7 +16,8 @@ use crate::{
 use axum::{Extension, Form, response::Response};
 use chrono::{DateTime, Utc};
 use maud::{Markup, html};
-use outbox_core::operate::ListFilter;
+use outbox_core::{RowId, operate::ListFilter, spi::CallAction};
+use std::collections::BTreeSet;
 
 const NO_REASON: &str = "Say why it is not delivered.";
 
@@ -25,8 +26,16 @@ pub(crate) async fn check(Extension(cx): Cx) -> Result<Response, Failure> {
     if cx.params.0.iter().any(|(name, _)| name != "id" && name != "reason") && cx.params.get("id").is_none() {
         return confirm_matches(&cx, None).await;
     }
-    let events = selected::read(&cx, &cx.params.ids()?).await?;
-    selected::check(&cx, &events, &confirmation(events.len(), html! {}), None)
+    confirm_selected(&cx, &cx.params.ids()?, None).await
+}
+
+async fn confirm_selected(
+    cx: &Context,
+    ids: &BTreeSet<RowId>,
+    problem: Option<&str>,
+) -> Result<Response, Failure> {
+    let events = Counted::of_ids(cx, ids, Some(CallAction::Abandon)).await?;
+    selected::check(cx, &events, &[], &confirmation(events.rows.len(), html! {}), problem)
 }
 
 /// Parses the request's filter. If it names a handler, it selects either that handler's deliveries or its shared events. Skipping a
@@ -51,10 +60,10 @@ fn filter(cx: &Context, now: DateTime<Utc>, takes_shared: bool) -> Result<ListFi
 async fn confirm_matches(cx: &Context, problem: Option<&str>) -> Result<Response, Failure> {
     let now = cx.snapshot()?.now();
     let list = filter(cx, now, false)?;
-    let own = Counted::read(cx, &list, now).await?;
+    let own = Counted::read(cx, &list, Some(CallAction::Abandon), now).await?;
     let mut shared = Counted::default();
     if list.handler.is_some() {
-        shared = Counted::read(cx, &filter(cx, now, true)?, now).await?;
+        shared = Counted::read(cx, &filter(cx, now, true)?, Some(CallAction::Abandon), now).await?;
     }
     let takes_shared = own.total == 0;
     let of_shared = html! {
@@ -75,7 +84,7 @@ async fn confirm_matches(cx: &Context, problem: Option<&str>) -> Result<Response
     let mut fields = counted.fields(now);
     fields.extend(needs_ids.then(|| counted.confirmed_field()));
     fields.extend(takes_shared.then(|| ("shared", "1".to_owned())));
-    selected::check_matches(cx, &counted, &fields, &confirmation(counted.rows.len(), facts), problem)
+    selected::check(cx, &counted, &fields, &confirmation(counted.rows.len(), facts), problem)
 }
 
 pub(crate) async fn run(Extension(cx): Cx, Form(fields): Fields) -> Result<Response, Failure> {
@@ -92,8 +101,7 @@ pub(crate) async fn run(Extension(cx): Cx, Form(fields): Fields) -> Result<Respo
         return Ok(progress.page(&cx, &fields, &progress.refusals_card()));
     }
     if reason.is_none() {
-        let events = selected::read(&cx, &ids).await?;
-        return selected::check(&cx, &events, &confirmation(events.len(), html! {}), Some(NO_REASON));
+        return confirm_selected(&cx, &ids, Some(NO_REASON)).await;
     }
     RepairKind::Skip.of_selected(&cx, ids, reason).await
 }

@@ -6,13 +6,14 @@ use crate::{
     assets::icons::{ALERT, CLOCK, PAUSE, PLUG},
     context::Context,
     filter::show_events,
+    main_causes::has_uncertain,
     params::link,
     parts::{Tone, ago, paused_by, since},
     shared::Snapshot,
     text::{at_least, capitalized, counted},
 };
 use outbox_core::{
-    EventName,
+    ErrorClass, EventName,
     consume::Jump,
     doctor::DoctorOptions,
     operate::{Absence, BlockCause, EventSignals, ListFilter, Outage, Pause, PauseEntry, StateFilter},
@@ -34,6 +35,8 @@ const MAX_CAUSE_BYTES: usize = 250;
 pub(super) enum Kind {
     /// Nothing is delivered, because no relay is running or everything is paused.
     Standstill,
+    /// Dead letters of which some have a call that may have had its effect.
+    Uncertain,
     Outage,
     Missing,
     Dead,
@@ -48,6 +51,7 @@ impl Kind {
     pub(super) fn several(self, n: u64) -> String {
         let (noun, rest) = match self {
             Self::Standstill | Self::Late => ("other problem", ""),
+            Self::Uncertain => ("event name", " with uncertain calls"),
             Self::Outage => ("outage", " of handlers or tenants"),
             Self::Missing => ("missing handler", ""),
             Self::Dead => ("event name", " with dead letters"),
@@ -86,19 +90,23 @@ pub(super) fn findings(cx: &Context, snapshot: &Snapshot) -> Vec<FindingCard> {
     found.extend(unexplained.map(|rows| failing(rows, snapshot)));
     found.extend(late(&problems, snapshot));
     found.sort_by_key(|found| {
-        (found.kind != Kind::Standstill, found.icon.1 != Tone::Bad, Reverse(found.events), found.kind)
+        (found.kind.min(Kind::Outage), found.icon.1 != Tone::Bad, Reverse(found.events), found.kind)
     });
     found
 }
 
 /// Splits problem cards into those that the overview shows in full, and the rest. Cards are picked round-robin across
-/// their categories, the worst of each category first.
+/// their categories, the worst of each category first. Uncertain calls are all in the first round.
 pub(super) fn first_screen(found: &[FindingCard]) -> (Vec<&FindingCard>, Vec<&FindingCard>) {
     let mut seen = std::collections::BTreeMap::new();
     let mut turn = |kind| {
         let turn = *seen.entry(kind).and_modify(|n| *n += 1).or_insert(0_usize);
-        // Outages have different causes, so three are shown in each turn.
-        if kind == Kind::Outage { turn / 3 } else { turn }
+        match kind {
+            Kind::Uncertain => 0,
+            // Outages have different causes, so three are shown in each turn.
+            Kind::Outage => turn / 3,
+            _ => turn,
+        }
     };
     let mut turns: Vec<_> =
         found.iter().enumerate().map(|(index, found)| (turn(found.kind), index)).collect();
@@ -174,7 +182,7 @@ fn late(problems: &DeliveryProblems<'_>, snapshot: &Snapshot) -> Option<FindingC
 fn dead(rows: &AffectedRows<'_>, snapshot: &Snapshot) -> FindingCard {
     let AffectedRows { event, count, is_complete, .. } = *rows;
     let mut classes: Vec<_> = event.dead.iter().collect();
-    classes.sort_by_key(|(_, n)| Reverse(**n));
+    classes.sort_by_key(|(class, n)| (**class != ErrorClass::Uncertain, Reverse(**n)));
     let classes: Vec<_> =
         classes.iter().map(|(class, n)| format!("{} {class}", at_least(**n, is_complete))).collect();
     let mut text = vec![format!("{}.", classes.join(", "))];
@@ -195,7 +203,7 @@ fn dead(rows: &AffectedRows<'_>, snapshot: &Snapshot) -> FindingCard {
         text.push(format!("{} waiting behind them.", are(behind, is_counted, "other event")));
     }
     FindingCard {
-        kind: Kind::Dead,
+        kind: if has_uncertain(event) { Kind::Uncertain } else { Kind::Dead },
         icon: (ALERT, Tone::Bad),
         title: format!("{}: {}", counted(count, is_complete, "dead letter"), title_of(event)),
         text: text.join(" "),

@@ -43,8 +43,11 @@ impl<D: Database> Actor<D> {
     }
 
     /// The errors of calls without an effect say so.
-    pub(crate) async fn handle_once(self, cx: MessageContext) -> Result<(), HandlerError> {
-        result(self.call(vec![cx]).await).map_err(HandlerError::not_sent)
+    pub(crate) async fn handle_once(self, step: Step, cx: MessageContext) -> Result<(), HandlerError> {
+        let event = events::number(cx.payload());
+        step.once(async |_| result(self.call(vec![cx]).await).map_err(HandlerError::not_sent)).await?;
+        self.stage.record(Entry::GotResult(self.store.process, self.handler, event));
+        Ok(())
     }
 
     /// A transient error doesn't say that its call had no effect, so the step has to ask.

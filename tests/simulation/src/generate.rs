@@ -80,20 +80,15 @@ fn scenario() -> impl Strategy<Value = Scenario> {
 fn assemble(
     (steps, mut builds, mut settings, noise): (Vec<(Duration, Step)>, Vec<Build>, Settings, u64),
 ) -> Scenario {
-    // Each handler with a call that mustn't repeat takes one of the two arguments for it.
+    // Each handler with a call that mustn't repeat has a step, with or without `or_ask`.
     for (bit, guard) in settings.guards.iter_mut().enumerate() {
-        if *guard == Some(Guard::AtMostOnce) && (noise >> bit) & 1 == 1 {
+        if *guard == Some(Guard::StepWithoutAsk) && (noise >> bit) & 1 == 1 {
             *guard = Some(Guard::Step);
         }
     }
-    // The handler of a batch can't take `AtMostOnce` or `Step`.
+    // The handler of a batch can't take a `Step`.
     for build in &mut builds {
-        build.modes.retain(|handler, mode| {
-            !matches!(
-                (settings.guard(*handler), mode),
-                (Some(Guard::AtMostOnce | Guard::Step), Mode::Batch(_))
-            )
-        });
+        build.modes.retain(|handler, mode| !(settings.has_step(*handler) && matches!(mode, Mode::Batch(_))));
     }
     Scenario { settings, builds, steps, noise }
 }
@@ -137,7 +132,7 @@ fn settings() -> impl Strategy<Value = Settings> {
 }
 
 fn guards() -> impl Strategy<Value = [Option<Guard>; Handler::ALL.len()]> {
-    let guard = select(&[None, Some(Guard::Tx), Some(Guard::Tx), Some(Guard::AtMostOnce)][..]);
+    let guard = select(&[None, Some(Guard::Tx), Some(Guard::Tx), Some(Guard::StepWithoutAsk)][..]);
     let guards = proptest::array::uniform(guard).prop_map(|mut guards: [_; Handler::ALL.len()]| {
         guards[Handler::Broker as usize] = None;
         guards

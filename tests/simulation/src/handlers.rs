@@ -11,8 +11,7 @@ use crate::{
     transaction::{Pool, Tx},
 };
 use outbox_core::{
-    AtMostOnce, Batch, EventSet, HandlerError, MessageContext, RouterBuilder, Step, publish::Publication,
-    spi::Startup,
+    Batch, EventSet, HandlerError, MessageContext, RouterBuilder, Step, publish::Publication, spi::Startup,
 };
 
 pub(crate) const TOPIC: &str = "orders";
@@ -135,8 +134,8 @@ fn on<E: EventSet>(
         (_, Some(Guard::Tx)) => {
             router.on_set(id, move |_: E, cx: MessageContext, tx: Tx| actor.clone().handle_in(tx, vec![cx]))
         }
-        (_, Some(Guard::AtMostOnce)) => {
-            router.on_set(id, move |_: E, cx: MessageContext, _: AtMostOnce| actor.clone().handle_once(cx))
+        (_, Some(Guard::StepWithoutAsk)) => {
+            router.on_set(id, move |_: E, cx: MessageContext, step: Step| actor.clone().handle_once(step, cx))
         }
         (_, Some(Guard::Step)) => {
             router.on_set(id, move |_: E, cx: MessageContext, step: Step| actor.clone().handle_step(step, cx))

@@ -31,6 +31,8 @@ pub(crate) enum Entry {
     Returned(Process, Handler, usize, Outcome),
     /// The transaction of a call with `Tx` is committed for this event, or a handler has got the result of its step.
     Committed(Process, Handler, usize),
+    /// A step without `or_ask` has returned the result of its call. The handler has had the event since that call.
+    GotResult(Process, Handler, usize),
     /// From now on a handler fails, for one tenant or for all. Nothing else goes wrong in this run.
     Troubled(Handler, Option<u8>),
     /// An operator has replayed a dead letter.
@@ -44,7 +46,12 @@ pub(crate) enum Entry {
     /// A relay has claimed an event that expires, or its delivery for a handler.
     Claimed(Process, Option<Handler>, usize),
     /// The event has become a dead letter for these handlers.
-    Died(Side, usize, Vec<Handler>),
+    Died {
+        side: Side,
+        event: usize,
+        handlers: Vec<Handler>,
+        is_uncertain: bool,
+    },
     /// This relay has made the event a dead letter, and these handlers have had neither a call nor a delivery.
     Withheld(Process, usize, Vec<Handler>),
     /// The event has become a dead letter of class `too-late` for these handlers.
@@ -162,8 +169,11 @@ impl fmt::Display for Entry {
             Self::Claimed(process, _, event) => {
                 write!(f, "{process} has claimed event {event}, which expires")
             }
-            Self::Died(side, event, handlers) => {
-                write!(f, "{side:?}: event {event} is dead for {handlers:?}")
+            Self::GotResult(process, handler, event) => {
+                write!(f, "{process}: {handler:?} has the result for event {event}")
+            }
+            Self::Died { side, event, handlers, is_uncertain } => {
+                write!(f, "{side:?}: event {event} is dead for {handlers:?}; uncertain: {is_uncertain}")
             }
             Self::Withheld(process, event, handlers) => {
                 write!(f, "{process} keeps event {event} from {handlers:?}")

@@ -42,14 +42,14 @@ pub(crate) fn settings(chosen: Settings, has_default_backoff: bool) -> Settings 
     }
 }
 
-/// Takes `AtMostOnce` from a handler without `circuit_by` whose calls for one tenant end without a result. Each probe of it would be
+/// Takes a step that can't ask from a handler without `circuit_by` whose calls for one tenant end without a result. Each probe of it would be
 /// a dead letter, so the manual promises no search for its healthy events.
 pub(crate) fn allow_probes(settings: &mut Settings, steps: &[(Duration, Step)], build: &Build) {
     for (_, step) in steps {
         if let Step::Calls { handler, tenant: Some(_), outcome: Outcome::Timeout | Outcome::Panic, .. } = step
             && build.modes.get(handler) != Some(&Mode::Tenants)
         {
-            settings.guards[*handler as usize].take_if(|guard| *guard == Guard::AtMostOnce);
+            settings.guards[*handler as usize].take_if(|guard| *guard == Guard::StepWithoutAsk);
         }
     }
 }

@@ -104,7 +104,13 @@ impl<D: Database> Tables<D> {
                 continue;
             }
             let mut handlers = self.handlers_of(row).await;
-            self.stage.record(Entry::Died(self.side, event(row), handlers.clone()));
+            let OpenRow { side, is_uncertain, .. } = self.open_row(row);
+            self.stage.record(Entry::Died {
+                side,
+                event: event(row),
+                handlers: handlers.clone(),
+                is_uncertain,
+            });
             if let Some(process) = by.filter(|_| row.handler.is_none()) {
                 handlers.retain(|handler| progress(row, *handler).is_none());
                 self.stage.record(Entry::Withheld(process, event(row), handlers));

@@ -45,6 +45,10 @@ impl Settings {
         self.guards[handler as usize]
     }
 
+    pub(crate) fn has_step(&self, handler: Handler) -> bool {
+        matches!(self.guard(handler), Some(Guard::StepWithoutAsk | Guard::Step))
+    }
+
     /// Whether the handler has an event only at an `Entry::Committed`, and not when its call returns.
     pub(crate) fn ends_with_commit(&self, handler: Handler) -> bool {
         matches!(self.guard(handler), Some(Guard::Tx | Guard::Step))
@@ -56,7 +60,8 @@ impl Settings {
 pub(crate) enum Guard {
     /// The effect is committed with the handler's progress.
     Tx,
-    AtMostOnce,
+    /// The effect is the call of a step without `or_ask`.
+    StepWithoutAsk,
     /// The effect is the call of a step that can ask for its result.
     Step,
 }
@@ -331,7 +336,7 @@ pub(crate) enum StoreCall {
     Receive,
     /// The commit of a handler with `Tx`.
     Commit,
-    /// The record of a call with `AtMostOnce` or `Step`.
+    /// The record of the call of a step.
     Effect,
     Other,
 }

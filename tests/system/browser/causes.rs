@@ -221,8 +221,8 @@ async fn each_cause_of_each_handler_has_one_row() {
     browser.sees("All 21 causes").await;
     let script = "return [...document.querySelectorAll('#groups tbody tr')].slice(0, 4).map(row => [...row.cells].map(cell => cell.textContent).join('|'))";
     let expected = [
-        "billing.charge|terminal card declined|62",
         "billing.charge|uncertain no answer|1",
+        "billing.charge|terminal card declined|62",
         "audit.write|terminal no such order *|53",
         "audit.write|terminal * is locked|9", // The tenth is uncertain for `billing.charge`.
     ];

@@ -100,7 +100,7 @@ async fn sending_again_names_its_repeats_and_can_leave_them_out() {
     let advice = browser.find(".filter ~ p > code").await.text().await.unwrap();
     browser.write("#until", advice.strip_prefix("until ").unwrap()).await;
     browser.click("Count").await;
-    browser.sees("1 event selected. None of them").await;
+    browser.sees("1 event selected. The handler isn't known").await;
     browser.write("#reason", "a new counter").await;
     browser.click("Send 1 event to mail.send").await;
     browser.sees("mail.send gets 1 event again").await;

@@ -103,25 +103,6 @@ async fn last(database: &TestDatabase, handler: &str) -> RowId {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Chromium"]
-async fn a_receipt_is_shown_as_text() {
-    let database = database("web::receipt").await;
-    let subject = Sql::new(&database);
-    subject.append(&[placed(1)]).await;
-    let charge = async |_: OrderPlaced, once: outbox_core::AtMostOnce| {
-        once.receipt("ch_1 <b>paid</b>");
-        Ok::<_, HandlerError>(())
-    };
-    let router = Router::builder().on("payments.charge", charge).build().unwrap();
-    outbox_core::Relay::new(subject.store().clone(), router).pass().await.unwrap();
-    let (service, browser) = (Service::start(console(&database), Some(ann())).await, Browser::open().await);
-    browser.goto(&service.url("events/1")).await;
-    browser.sees("ch_1 <b>paid</b>").await;
-    browser.close().await;
-    database.drop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs Chromium"]
 async fn each_group_of_dead_letters_links_to_as_many_rows_as_it_counts() {
     let database = database("web::dead_groups").await;
     handed_over(&database).await;

@@ -9,6 +9,8 @@ mod asyncapi;
 /// A browser that a test controls.
 mod backfills;
 mod browser;
+/// Calls that mustn't repeat.
+mod calls;
 /// Outages, many problems at once, and the lists behind the numbers.
 mod causes;
 /// Charts, and the time until a backlog is gone.

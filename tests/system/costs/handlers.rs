@@ -1,7 +1,5 @@
 use super::{Meter, Table};
-use outbox_core::{
-    AtMostOnce, Batch, Relay, RelayConfig, Router, RouterBuilder, Step, testing::MemoryBroker,
-};
+use outbox_core::{Batch, Relay, RelayConfig, Router, RouterBuilder, Step, testing::MemoryBroker};
 use outbox_seaorm::{
     HandlerError, HandlerPool, Outbox, OutboxTransaction, Publication, SeaOrmStore, StartOptions, Tx,
 };
@@ -41,12 +39,9 @@ fn program() -> RelayConfig {
 type AddHandler = fn(RouterBuilder) -> RouterBuilder;
 
 pub(super) async fn measure(database: &TestDatabase, table: &mut Table) {
-    let kinds: [(&str, AddHandler); 9] = [
+    let kinds: [(&str, AddHandler); 8] = [
         ("an event for an ordinary handler", |router| router.on(ID, accept)),
         ("an event for a handler with `Tx`", |router| router.on(ID, query::<OrderPlaced>)),
-        ("an event for a handler with `AtMostOnce`", |router| {
-            router.on(ID, |event, _: AtMostOnce| accept(event))
-        }),
         ("an event for a handler with `Step`", |router| {
             router.on(ID, async |event, step: Step| step.once(|_| accept(event)).await)
         }),

@@ -21,9 +21,6 @@ mod with_anyhow;
 /// Handlers of several events.
 mod sets;
 
-/// Effects that mustn't repeat, and their receipts.
-mod at_most_once;
-
 /// Calls to providers whose results are stored.
 mod steps;
 

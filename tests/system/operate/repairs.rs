@@ -2,8 +2,7 @@
 
 use chrono::DateTime;
 use outbox_core::{
-    AtMostOnce, ErrorClass, HandlerError, OutboxOperator, OutboxStore, Relay, RelayConfig, Router,
-    RouterBuilder, RowId,
+    ErrorClass, HandlerError, OutboxOperator, OutboxStore, Relay, RelayConfig, Router, RouterBuilder, RowId,
     operate::{EffectState, Erase, Omission},
     spi::catch_up::{Job, Step},
     testing::{MemoryStore, TestRelay},
@@ -57,13 +56,13 @@ impl Calls {
     /// The first payment is uncertain, and `tests.render` never ends until it is fixed.
     fn router(&self, is_fixed: bool) -> RouterBuilder {
         let (pay, render, index) = (self.clone(), self.clone(), self.clone());
-        let pay = move |_: OrderPlaced, _: AtMostOnce| {
-            pay.add("pay");
-            std::future::ready(if pay.of("pay") == 1 {
-                Err(HandlerError::uncertain("no answer"))
-            } else {
-                Ok(())
-            })
+        let pay = move |_: OrderPlaced, step: outbox_core::Step| {
+            let pay = pay.clone();
+            let call = async move |_| {
+                pay.add("pay");
+                if pay.of("pay") == 1 { Err(HandlerError::uncertain("no answer")) } else { Ok(()) }
+            };
+            step.once(call).into_future()
         };
         let render = move |_: OrderPlaced| {
             render.add("render");
@@ -102,7 +101,7 @@ async fn crashes_hide_no_uncertain_effect_and_no_event_from_an_independent_handl
     relay(true).pass_at(later(5)).await.unwrap();
     assert_eq!(["pay", "render", "index"].map(|handler| calls.of(handler)), [1, 2, 1]);
 
-    outbox(database, &["replay", &id.to_string()]).await.success();
+    outbox(database, &["replay", &id.to_string(), "--call-again"]).await.success();
     relay(true).pass_at(later(6)).await.unwrap();
     assert_eq!(["pay", "render", "index"].map(|handler| calls.of(handler)), [2, 3, 1]);
 }

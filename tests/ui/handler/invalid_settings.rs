@@ -1,6 +1,6 @@
 #![allow(unused)]
 
-use outbox_seaorm::{AtMostOnce, Batch, prelude::*};
+use outbox_seaorm::{Batch, prelude::*};
 
 #[derive(Serialize, Deserialize, JsonSchema, OutboxEvent)]
 #[outbox(name = "orders.order-placed", version = 1, ordering = none)]

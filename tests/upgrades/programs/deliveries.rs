@@ -1,20 +1,20 @@
 //! The independent handlers of the service on SQL.
 
 use crate::{
-    Service,
+    Service, payment,
     shop::{Failure, Mail, Step},
 };
-use outbox_seaorm::{
-    AtMostOnce, Batch, HandlerError, Relay, ResultExt, SeaOrmStore, State, Tx, relay::RowId,
-};
+use outbox_seaorm::{Batch, HandlerError, Relay, ResultExt, SeaOrmStore, State, Tx, relay::RowId};
 
-async fn pay(step: Step, once: AtMostOnce, State(service): State<Service>) -> Result<(), HandlerError> {
-    service.record(&service.db, "pay", &step.label).await?;
-    if step.label == "uncertain/1" && service.mail == Mail::Reject {
-        Err("no answer").uncertain()?;
-    }
-    once.receipt(&step.label);
-    Ok(())
+async fn pay(step: Step, once: payment::Once, State(service): State<Service>) -> Result<(), HandlerError> {
+    let call = async {
+        service.record(&service.db, "pay", &step.label).await?;
+        if step.label == "uncertain/1" && service.mail == Mail::Reject {
+            Err("no answer").uncertain()?;
+        }
+        Ok(step.label.clone())
+    };
+    payment::make(once, call).await
 }
 
 /// Only a first try has the token 1. Some of them fail, so that deliveries come between them.

@@ -6,14 +6,15 @@
 mod backfills;
 mod deliveries;
 mod history;
+mod payment;
 mod schedules;
 mod shop;
 mod steps;
 mod workers;
 
 use outbox_seaorm::{
-    HandlerError, MessageContext, MessageId, OutboxEvent, Relay, RelayConfig, Router, RouterBuilder,
-    Scheduled, SeaOrmStore, StartOptions, State, TableNames, Tx, handler,
+    self as library, HandlerError, MessageContext, MessageId, OutboxEvent, Relay, RelayConfig, Router,
+    RouterBuilder, Scheduled, SeaOrmStore, StartOptions, State, TableNames, Tx, handler,
     operate::{OutboxOperator, Pause},
     relay::RowId,
     sensitive,

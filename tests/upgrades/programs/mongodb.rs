@@ -3,10 +3,11 @@
 //! Its handlers write each successful call to the collection `calls`.
 
 mod history;
+mod payment;
 mod shop;
 
 use outbox_mongodb::{
-    AtMostOnce, HandlerError, MessageContext, MessageId, MongoStore, OutboxEvent, Relay, RelayConfig,
+    self as library, HandlerError, MessageContext, MessageId, MongoStore, OutboxEvent, Relay, RelayConfig,
     ResultExt, Router, RouterBuilder, RowId, SaveError, Scheduled, State, Transaction, Tx, handler,
     mongodb::{
         Client, Database,
@@ -51,13 +52,15 @@ async fn note(event: Note, State(service): State<Service>) -> Result<(), Handler
     Ok(service.record("note", &event.label).await?)
 }
 
-async fn pay(step: Step, once: AtMostOnce, State(service): State<Service>) -> Result<(), HandlerError> {
-    service.record("pay", &step.label).await?;
-    if step.label == "uncertain/1" && service.mail == Mail::Reject {
-        Err("no answer").uncertain()?;
-    }
-    once.receipt(&step.label);
-    Ok(())
+async fn pay(step: Step, once: payment::Once, State(service): State<Service>) -> Result<(), HandlerError> {
+    let call = async {
+        service.record("pay", &step.label).await?;
+        if step.label == "uncertain/1" && service.mail == Mail::Reject {
+            Err("no answer").uncertain()?;
+        }
+        Ok(step.label.clone())
+    };
+    payment::make(once, call).await
 }
 
 impl Service {

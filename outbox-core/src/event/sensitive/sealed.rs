@@ -215,8 +215,10 @@ fn associated_data(key: &str) -> String {
 
 impl Ciphertext {
     fn seal<T: Serialize + DeserializeOwned>(value: &T, key: Option<&str>) -> Result<Self, SealError> {
-        let key = key.map_or_else(current_key, find_key)?;
         let json = serde_json::to_string(value).map_err(|_| SealError::Unwritable)?;
+        // A handler can open the value without decrypting it, as with the result of its step.
+        Opened::current().add(&json.as_bytes().into());
+        let key = key.map_or_else(current_key, find_key)?;
         // Like payloads, encrypted values must be readable. `serde_json` writes NaN as `null`.
         let somes = count_null_somes(&json, value).ok_or(SealError::Unwritable)?;
         let read: T = serde_json::from_str(&json).map_err(|_| SealError::Unwritable)?;

@@ -5,8 +5,8 @@
 //! each of the newest rows that the circuit has seen. A token bucket limits them to one call per `CircuitPolicy::base`,
 //! with a burst of one hundred.
 //!
-//! There are no early probes during a delay that the handler has requested with `unavailable`. Nor are there any after an
-//! `AtMostOnce` call has ended without a result, because each probe could become a dead letter.
+//! There are no early probes during a delay that the handler has requested with `unavailable`. Nor are there any after the
+//! call of a step without `or_ask` has ended without a result, because each probe could become a dead letter.
 
 use super::circuit::{Circuit, OpenPeriod, Probe};
 use crate::{

@@ -3,22 +3,25 @@
 use super::Next;
 use crate::{
     event::MessageId,
+    handler::MessageContext,
     origin::log,
     relay::shared::RelayShared,
-    router::Entry,
     row::{ClaimedRow, LeaseToken},
     store::{Effect, EffectChange, EffectState, OutboxStore, STORE_TIMEOUT, StoreError, with_time_limit},
+    tuning::{MARK_RETRY_DELAY, MAX_RECORD_OUTAGE, MAX_RECORD_WAIT},
 };
 use chrono::{DateTime, SubsecRound, Utc};
 use std::sync::Arc;
+use tokio::time::{Instant, sleep};
 
-/// The most writes of one change, after errors or after changes by others.
+/// The most writes of one change, after changes by others.
 const MAX_WRITES: usize = 3;
 
 const CHECK: &str =
-    "the effect may have happened; check that, then skip the event, or replay it to call the handler again";
+    "the effect may have happened; check that, then skip the event, or replay it to call again";
 const ASK_AGAIN: &str = "the effect may have happened; replay the event to ask the provider again, or check it and skip the event";
-const HAS_HAPPENED: &str = "the effect has happened, so only a replay with `--repeat-calls` repeats it";
+const HAS_HAPPENED: &str =
+    "the effect has happened; a replay uses its stored result, and `skip` ends the event without undoing it";
 
 /// A change applies to `known` immediately, and [`save`](Self::save) writes it. So the end of the attempt still writes
 /// what a cancelled handler has found out.
@@ -36,12 +39,12 @@ pub(super) struct Record {
 }
 
 impl Record {
-    pub(super) fn new(shared: &RelayShared, entry: &Entry, row: &ClaimedRow) -> Self {
+    pub(super) fn new(shared: &RelayShared, handler: &str, row: &ClaimedRow) -> Self {
         Self {
             store: shared.store.clone(),
             pinned: shared.now,
             message_id: row.envelope.message_id,
-            handler: entry.id.clone(),
+            handler: handler.into(),
             replay: row.replay,
             known: None,
             stored: None,
@@ -61,9 +64,8 @@ impl Record {
         self.known.is_some() && !self.is_done()
     }
 
-    /// Whether a call is recorded that may or may not have had its effect.
-    pub(super) fn is_in_doubt(&self) -> bool {
-        self.is_unfinished() && !self.known().is_some_and(Effect::has_result)
+    pub(super) fn has_result(&self) -> bool {
+        self.known().is_some_and(Effect::has_result)
     }
 
     pub(super) async fn store_clock(&self) -> Result<DateTime<Utc>, StoreError> {
@@ -153,16 +155,21 @@ impl Record {
         Ok(())
     }
 
-    /// Writes the known record at the end of an attempt. If that fails, the stored record still prevents another call.
-    pub(super) async fn close(&mut self) {
-        for _ in 0..MAX_WRITES {
-            if self.save().await.is_ok() {
-                return;
+    /// Writes the known record at the end of an attempt, and waits for a database that is away. If that fails, the stored record
+    /// still prevents another call.
+    pub(super) async fn close(&mut self, message: &MessageContext) {
+        let (began, lease_ends) = (Instant::now(), message.lease_ends());
+        loop {
+            // A renewed lease shows that the database is there, so other rows can use this call's slot.
+            let limit = if message.lease_ends() > lease_ends { MAX_RECORD_WAIT } else { MAX_RECORD_OUTAGE };
+            match self.save().await {
+                Ok(()) => return,
+                Err(error) if error.needs_setup() || began.elapsed() >= limit => {
+                    return log!(error, %error, "the end of a call can't be recorded");
+                }
+                Err(_) => sleep(MARK_RETRY_DELAY).await,
             }
         }
-        let receipt =
-            self.known().filter(|effect| !effect.is_step()).and_then(|effect| effect.receipt.as_deref());
-        log!(error, receipt, "the end of a call can't be recorded");
     }
 
     async fn change(

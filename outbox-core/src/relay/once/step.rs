@@ -3,14 +3,15 @@
 //! The step decides what its own errors mean, whatever the handler or a layer makes of them. Otherwise a handler that
 //! logs an error and returns `Ok` would hide a call that may have had its effect.
 
-use super::{Next, Outcome, UNFINISHED, overtaken, record::Record, store_failure, too_late, waiting};
+use super::{Next, Outcome, overtaken, record::Record, store_failure, too_late, waiting};
 use crate::{
     clock,
-    handler::{HandlerError, MessageContext, OnceArgument, StepFunctions, StepRunner, run_handler},
+    handler::{HandlerError, MessageContext, StepFunctions, StepRunner, StepSlot, run_handler},
+    origin::log,
     relay::shared::RelayShared,
     router::Entry,
     row::{ErrorClass, Failure, LeaseToken, NOT_CALLED},
-    store::{Effect, EffectState, STORE_TIMEOUT, StoreError},
+    store::{Effect, STORE_TIMEOUT, StoreError},
     tuning::MIN_ASK_INTERVAL,
 };
 use async_trait::async_trait;
@@ -23,20 +24,23 @@ use tokio::{
 
 const CANCELLED: &str = "the handler has cancelled its step during the call";
 const NOT_REACHED: &str = "the handler has returned without its step, although an earlier call has no result";
+const NOT_USED: &str = "the handler has returned without its step, although an earlier call has a result that no commit is known \
+    to have used; put its checks after the step";
+const UNFINISHED: &str = "an earlier call has ended without a result";
 const NOT_AWAITED: &str =
     "a task of the handler uses its step after the handler's end; await the task in the handler";
 const NOTHING_FOUND: &str =
     "the provider has no result of the last call after the settling time, so that call has failed";
-const UNREADABLE: &str = "its result was too large to store, or no longer decodes; let the step read it or ask for it, \
+const UNREADABLE: &str = "its result couldn't be stored, or no longer decodes; let the step read it or ask for it, \
     then replay the event";
 
 /// Runs the handler, unless it has finished before.
-pub(super) async fn attempt(
+pub(in crate::relay) async fn attempt(
     shared: &RelayShared,
     entry: &Entry,
     message: &MessageContext,
-    mut record: Record,
 ) -> Outcome {
+    let mut record = Record::new(shared, &entry.id, message.row());
     match record.read().await {
         Err(error) => return (Err(store_failure(&error)), Next::Ordinary),
         Ok(()) if record.is_done() => return (Ok(()), Next::Ordinary),
@@ -48,10 +52,18 @@ pub(super) async fn attempt(
 
     // The timeout counts from now.
     let message = message.restarted();
-    let state =
-        StepState { message: message.clone(), record, halt: None, if_cancelled: None, is_over: false };
+    let state = StepState {
+        message: message.clone(),
+        record,
+        has_transaction: entry.has_transaction,
+        is_test: shared.now.is_some(),
+        is_result_used: false,
+        halt: None,
+        if_cancelled: None,
+        is_over: false,
+    };
     let runner = Arc::new(SharedStep(Mutex::new(state)));
-    let call = shared.new_call(entry, message.clone(), None).with_once(OnceArgument::step(runner.clone()));
+    let call = shared.new_call(entry, message.clone(), None).with_step(StepSlot::new(runner.clone()));
     let verdicts = call.verdicts().clone();
     let result = run_handler(&*entry.run, call).await;
 
@@ -62,18 +74,25 @@ pub(super) async fn attempt(
     // A transaction that the handler has ended itself needs an operator, whatever the step did.
     let (result, mut next) =
         if verdicts.uncertainty().is_some() { (result, Next::Ordinary) } else { state.judge(result) };
-    let is_last = message.attempt() >= shared.retry_policy(message.row()).max_attempts;
     match &result {
+        Ok(()) if state.is_result_unused() => {
+            log!(
+                warn,
+                "the handler has returned without its step, so the result of an earlier call went unused"
+            );
+            state.record.finish(Some(Effect::UNUSED.to_owned()));
+        }
         // No later attempt needs the result, and `erase` wouldn't find it once the event is purged.
         Ok(()) => state.record.finish(None),
-        Err(Failure { class, .. }) => {
-            let ends_row = class.is_final() || (is_last && !class.uses_no_attempt());
-            if next == Next::Ordinary && ends_row && state.record.is_in_doubt() {
-                next = state.record.give_up();
-            }
+        // The handler doesn't run again, even if the row goes on for others.
+        Err(failure)
+            if failure.class.is_final() && next == Next::Ordinary && state.record.is_unfinished() =>
+        {
+            next = state.record.give_up();
         }
+        Err(_) => {}
     }
-    state.record.close().await;
+    state.record.close(&message).await;
     (result, next)
 }
 
@@ -98,19 +117,27 @@ impl StepRunner for SharedStep {
         match state.record.known().cloned() {
             None => state.call(step).await,
             Some(_) if state.record.is_done() => Err(state.halt(overtaken(), Next::Postponed)),
-            Some(Effect { receipt: Some(stored), .. }) if step.restore(&stored) => Ok(()),
+            Some(earlier) if earlier.result_json().is_some_and(|json| step.restore(&json)) => Ok(()),
             Some(earlier) => state.ask(step, &earlier).await,
         }
     }
 
-    async fn check(&self) -> Result<(), HandlerError> {
-        self.0.lock().await.judge(Ok(())).0.map_err(HandlerError::of_failure)
+    async fn check(&self, has_result: bool) -> Result<(), HandlerError> {
+        let mut state = self.0.lock().await;
+        state.is_result_used = has_result;
+        state.judge(Ok(())).0.map_err(HandlerError::of_failure)
     }
 }
 
+#[expect(clippy::struct_excessive_bools, reason = "the facts are independent")]
 struct StepState {
     message: MessageContext,
     record: Record,
+    has_transaction: bool,
+    /// Whether the test kit runs the handler.
+    is_test: bool,
+    /// Whether the handler's last successful call has got the result.
+    is_result_used: bool,
     /// The failure with which the step has ended the attempt.
     halt: Option<(Failure, Next)>,
     /// The meaning of the attempt's failure if the running call never returns.
@@ -124,11 +151,19 @@ impl StepState {
         match (&self.halt, self.if_cancelled) {
             (Some((failure, next)), _) => (Err(failure.clone()), *next),
             (None, Some(next)) => (result.and(Err(Failure::new(ErrorClass::Transient, CANCELLED))), next),
-            (None, None) if result.is_ok() && self.record.is_in_doubt() => {
+            (None, None) if result.is_ok() && self.record.is_unfinished() && !self.record.has_result() => {
                 (Err(Failure::new(ErrorClass::Uncertain, NOT_REACHED)), Next::Ordinary)
+            }
+            // Without `Tx`, an earlier attempt may have used the result before it crashed.
+            (None, None) if result.is_ok() && self.has_transaction && self.is_result_unused() => {
+                (Err(Failure::new(ErrorClass::Uncertain, NOT_USED)), Next::Ordinary)
             }
             (None, None) => (result, Next::Ordinary),
         }
+    }
+
+    fn is_result_unused(&self) -> bool {
+        self.record.has_result() && !self.is_result_used
     }
 
     /// Ends the attempt with a failure, and returns the error for the handler.
@@ -158,7 +193,7 @@ impl StepState {
         self.if_cancelled = None;
         let failure = match ended {
             Ok(Ok(result)) => {
-                self.store_result(result).await;
+                self.store_result(step, result).await;
                 return Ok(());
             }
             Ok(Err(error)) if error.allows_another_call() => {
@@ -193,21 +228,16 @@ impl StepState {
 
     /// Asks the provider for the result of an earlier call, whose record has none that the step can use.
     async fn ask(&mut self, step: &mut dyn StepFunctions, earlier: &Effect) -> Result<(), HandlerError> {
-        let Some(settling_time) = step.asks_for() else {
+        if step.asks_for().is_none() {
             self.record.stop_asking();
             return Err(self.give_up(earlier));
-        };
-        // A `started` record doesn't say when its call had to end.
-        if earlier.state == EffectState::Started {
-            let time = self.message.shared_deadline().timeout().saturating_add(settling_time);
-            self.record.update(Effect::step_token(Some(time)), None);
         }
 
         // The clock is read first, because the effect can appear while the answer is on its way.
         let now = self.record.store_clock().await.map_err(|error| self.store_failed(&error))?;
         match step.ask(self.message.message_id()).await {
             Ok(Some(result)) => {
-                self.store_result(result).await;
+                self.store_result(step, result).await;
                 Ok(())
             }
             Ok(None) => Err(self.found_nothing(earlier, now)),
@@ -252,7 +282,11 @@ impl StepState {
         self.halt(Failure::new(ErrorClass::Uncertain, text), next)
     }
 
-    async fn store_result(&mut self, result: String) {
+    async fn store_result(&mut self, step: &mut dyn StepFunctions, result: String) {
+        if self.is_test {
+            // A test then shows what a retry would lack, such as a skipped field.
+            step.restore(&result);
+        }
         self.record.update(Effect::step_token(None), Some(result));
         // The handler can finish without the stored result, and the end of the attempt repeats a failed write.
         drop(self.record.save().await);

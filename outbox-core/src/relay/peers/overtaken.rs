@@ -1,6 +1,6 @@
 //! Finds the handlers that have already had a later event of a claimed row's key.
 //!
-//! A handler with `Tx` or `AtMostOnce` stores its result before the marks of the earlier rows of its run are written. If those are lost,
+//! A handler with `Tx` or a `Step` stores its result before the marks of the earlier rows of its run are written. If those are lost,
 //! the rows are claimed again. A deploy may meanwhile have subscribed the handler to their events, which it would then get after
 //! the later one. So it counts as done with them, as it would be if the marks had been written.
 

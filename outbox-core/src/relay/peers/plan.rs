@@ -28,7 +28,7 @@ use std::{
 pub(crate) struct Plan {
     pub(super) version: String,
     /// For each event type of the router, the ids of the handlers that always get a delivery instead of a call.
-    pub(super) hand_over: Vec<Vec<String>>,
+    pub(in crate::relay) hand_over: Vec<Vec<String>>,
     /// For each event type of the router, the handlers that may have begun to take it after other events, each with the latest time
     /// of an event that can be older than its subscription.
     pub(super) added: Vec<Vec<(String, DateTime<Utc>)>>,

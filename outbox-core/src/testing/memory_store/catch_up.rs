@@ -2,12 +2,12 @@
 
 use super::MemoryStore;
 use crate::{
-    row::{HandlerState, OperatorAction, OutboxRow},
+    row::{HandlerState, OutboxRow},
     store::{
-        catch_up::{Job, Reached, Step},
+        catch_up::{Job, Reached, STILL_UNCERTAIN, Step},
         delivery::{Table, event_type_of, queue_key, queue_name},
     },
-    store_rules::{is_open, is_unhandled, past, past_row},
+    store_rules::{is_open, is_unhandled, operated, past, past_row},
 };
 use std::collections::BTreeSet;
 
@@ -37,10 +37,7 @@ impl MemoryStore {
                 == (row.envelope.message_id, row.envelope.occurred_at)
                 && copy.envelope.event_type == queue_name(&handler, &row.envelope.event_type)
         };
-        let delivery = |id| {
-            let copy = deliveries.rows.values().rfind(|copy| is_copy(copy, &outbox.rows[&id]))?;
-            Some(past(copy).of_delivery(&copy.progress))
-        };
+        let delivery = |id| deliveries.rows.values().rfind(|copy| is_copy(copy, &outbox.rows[&id])).map(past);
         let is_selected = |copy: &OutboxRow| {
             step.job.selects(event_type_of(&copy.envelope.event_type), &copy.envelope.headers)
         };
@@ -59,16 +56,18 @@ impl MemoryStore {
             let copies = outbox.of_message(&row.envelope).chain(replaced.iter().copied());
             row.claims = copies.map(|copy| copy.claims).fold(0, i64::max);
             let replaced: Vec<_> = replaced.iter().map(|copy| copy.id).collect();
-            deliveries.delete_with_history(&replaced);
+            deliveries.rows.retain(|id, _| !replaced.contains(id));
             if let Some(new_id) = deliveries.reassign_colliding_id(&row) {
                 outbox.copy_effects(row.envelope.message_id, new_id, now);
             }
-            deliveries.add_delivery(
-                &handler,
-                &row,
-                Some(OperatorAction { by: by.clone(), reason: reason.clone() }),
-                now,
-            );
+            deliveries.add_delivery(&handler, &row, Some(operated(&by, reason.as_deref())), now);
+            let new = deliveries.rows.keys().next_back().copied().unwrap_or(*id);
+            for entry in deliveries.history.iter_mut().filter(|entry| replaced.contains(&entry.id)) {
+                entry.id = new;
+            }
+            if step.uncertain.contains(id) {
+                deliveries.set_uncertain(&handler, &row, STILL_UNCERTAIN);
+            }
             // A delivery of an earlier step can have lost its turn behind the one that is now replaced.
             if let Some(key) = &row.envelope.ordering_key {
                 deliveries.give_turn(&queue_key(&handler, key), now);

@@ -59,8 +59,8 @@ impl Tables {
         (!handlers.is_empty()).then_some((new_id, handlers))
     }
 
-    /// Copies the recorded `AtMostOnce` calls of the message `from` to its new id `to`. Each of `handlers` without such
-    /// a record then needs an operator's consent for an `AtMostOnce` call.
+    /// Copies the recorded calls of the message `from` to its new id `to`. Each of `handlers` without such
+    /// a record then needs an operator's consent for the call of its step.
     pub(super) fn copy_effects(
         &mut self,
         from: MessageId,
@@ -77,7 +77,7 @@ impl Tables {
         }
     }
 
-    /// Records that an `AtMostOnce` call of `handler` for `message` needs an operator's consent. Does nothing if a call
+    /// Records that the step of `handler` for `message` needs an operator's consent. Does nothing if a call
     /// is already recorded.
     pub(super) fn forbid_call(&mut self, message: MessageId, handler: &str, now: DateTime<Utc>) {
         self.effects.entry((message, handler.to_owned())).or_insert(forbidden_call(handler, now));

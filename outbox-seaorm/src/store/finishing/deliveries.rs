@@ -104,7 +104,7 @@ pub(in crate::store) async fn open_queues(
 }
 
 /// Assigns new message ids to leftover deliveries of purged events whose ids `rows` reuse. Call it before creating
-/// deliveries of `rows`, or the leftovers would be mistaken for those. The records of at-most-once calls are copied to
+/// deliveries of `rows`, or the leftovers would be mistaken for those. The records of steps are copied to
 /// the new id. Any further such call needs an operator's consent, because both events may be the same request.
 ///
 /// Returns whether any of the rows may have a delivery that has succeeded; see [`delete_delivered`].
@@ -201,7 +201,7 @@ pub(in crate::store) async fn hand_over(
 
 /// Flags a new delivery as possibly handled already, so that the handler isn't called again; see
 /// `Transition::Uncertain`.
-pub(super) async fn set_uncertain(
+pub(in crate::store) async fn set_uncertain(
     store: &SeaOrmStore,
     tx: &GuardedTransaction,
     handler: &str,

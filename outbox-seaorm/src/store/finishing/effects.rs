@@ -42,7 +42,7 @@ const OF_MESSAGES: &str =
     "SELECT message_id, handler_id, state, token, replay, receipt, started_at FROM {effects}
      WHERE message_id IN (:messages) ORDER BY message_id, handler_id";
 
-/// Selects old records of calls to at-most-once handlers whose message has no rows left. While a row exists, an
+/// Selects old records of calls whose message has no rows left. While a row exists, an
 /// operator could trigger another call.
 const OLD: &str = "SELECT e.message_id, e.started_at FROM {effects} AS e WHERE e.started_at >= :from AND e.started_at < :before
        AND (SELECT{by_message o} o.id FROM {outbox} AS o WHERE o.message_id = e.message_id LIMIT 1) IS NULL
@@ -86,8 +86,8 @@ pub(in crate::store) async fn change(
     Ok(of_message(store, message_id).await?.into_iter().find(|effect| effect.handler == handler))
 }
 
-/// Records that each handler may already have been called for its message, unless a record exists. At-most-once
-/// handlers then aren't called without an operator's consent.
+/// Records that each handler may already have been called for its message, unless a record exists. Its step
+/// then doesn't call without an operator's consent.
 pub(in crate::store) async fn forbid_calls(
     store: &SeaOrmStore,
     tx: &impl ConnectionTrait,
@@ -178,7 +178,7 @@ fn effect(row: &QueryResult) -> Result<Effect, DbErr> {
     Ok(effect)
 }
 
-/// Returns the message id of each record of an at-most-once call that this purge would delete. Ids can repeat.
+/// Returns the message id of each record of a call that this purge would delete. Ids can repeat.
 pub(in crate::store) async fn old(
     store: &SeaOrmStore,
     purge: &Purge,

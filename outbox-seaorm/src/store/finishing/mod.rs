@@ -1,4 +1,4 @@
-//! Writes the results of calls: marks, deliveries, and the records of at-most-once calls.
+//! Writes the results of calls: marks, deliveries, and the records of steps.
 
 pub(super) mod deliveries;
 pub(super) mod effects;

@@ -11,7 +11,7 @@ use crate::{
         conflict::retried,
         control::{deletions, jobs},
         convert::{event_name, progress, receivers, store_error},
-        finishing::deliveries::{OPEN, hand_over, open_queues, reassign_reused_ids},
+        finishing::deliveries::{OPEN, hand_over, open_queues, reassign_reused_ids, set_uncertain},
         unhandled,
     },
 };
@@ -19,7 +19,7 @@ use outbox_core::{
     ErrorClass, RowId, StoreError, StoreErrorKind,
     spi::{
         ReceiverIds,
-        catch_up::{Past, PastRow, Reached, Step},
+        catch_up::{Past, PastRow, Reached, STILL_UNCERTAIN, Step},
         delivery::{Table, queue_key, queue_name},
     },
 };
@@ -82,6 +82,12 @@ const DELIVERIES: &str = "SELECT{deliveries_by_message d} o.id, d.id AS delivery
      WHERE o.id {ids} AND d.occurred_at = o.occurred_at ORDER BY d.replay";
 
 const DELETE: &str = "{delete outbox} FROM {with_ids outbox} AND lease_token IS NULL";
+
+/// Gives the failures of replaced deliveries to the new ones. Several replays can have the same fingerprint, so it is replaced too.
+const MOVE_HISTORY: &str = "UPDATE {attempts} SET fingerprint = id, outbox_id = (
+        SELECT{deliveries_by_message d} MAX(d.id + 0) FROM {deliveries} AS d
+         WHERE d.message_id = {attempts}.message_id AND {until_colon d.event_type} = :queue)
+     WHERE outbox_id {ids}";
 
 const KEPT: &str = "SELECT id FROM {outbox} WHERE id {ids}";
 
@@ -262,10 +268,10 @@ async fn replace(
         return Ok(false);
     }
     let events: Vec<_> = chosen.iter().filter(|id| known.contains_key(id)).collect();
+    let replaced =
+        Params::default().with("ids", store.dialect.ids(events.iter().flat_map(|id| &known[id].2).copied()));
     if !events.is_empty() {
-        let rows = events.iter().flat_map(|id| &known[id].2).copied();
-        let params = Params::default().with("ids", store.dialect.ids(rows));
-        store.of(Table::Deliveries).execute(tx, DELETE, &params).await?;
+        store.of(Table::Deliveries).execute(tx, DELETE, &replaced).await?;
     }
     reassign_reused_ids(store, tx, chosen).await?;
     let operator = Some((&*step.job.by, step.job.reason.as_deref()));
@@ -274,7 +280,14 @@ async fn replace(
         return Ok(true);
     }
     let params = Params::default().with("ids", store.dialect.ids(events.iter().map(|id| id.0)));
-    Ok(tx.query_all_raw(store.statement(KEPT, &params)).await?.len() == events.len())
+    if tx.query_all_raw(store.statement(KEPT, &params)).await?.len() < events.len() {
+        return Ok(false);
+    }
+    for id in events.into_iter().filter(|id| step.uncertain.contains(id)) {
+        set_uncertain(store, tx, &step.job.handler, *id, STILL_UNCERTAIN).await?;
+    }
+    let params = replaced.with("queue", queue_name(&step.job.handler, ""));
+    store.of(Table::Deliveries).execute(tx, MOVE_HISTORY, &params).await.map(|_| true)
 }
 
 async fn leased_keys(
@@ -324,7 +337,7 @@ async fn deliveries_of(
     let params = Params::default().with("ids", ids).with("queue", queue_name(handler, ""));
     for row in tx.query_all_raw(store.statement(DELIVERIES, &params)).await? {
         let id = RowId(row.try_get("", "id")?);
-        let newest = state(&row)?.of_delivery(&progress(&row, id).unwrap_or_default());
+        let newest = state(&row)?.of_delivery(&progress(&row, id).unwrap_or_default(), class(&row)?);
         let (state, claims, rows) = known.entry(id).or_insert((newest, 0, Vec::new()));
         (*state, *claims) = (newest, row.try_get("", "claims")?);
         rows.push(row.try_get("", "delivery")?);
@@ -332,16 +345,16 @@ async fn deliveries_of(
     Ok(known)
 }
 
-fn state(row: &QueryResult) -> Result<Past, DbErr> {
-    let text = |column| row.try_get::<Option<String>>("", column);
+fn class(row: &QueryResult) -> Result<Option<ErrorClass>, DbErr> {
     // A class that this version doesn't know still shows that the row is a dead letter.
-    let class = text("error_class")?.map(|class| class.parse().unwrap_or(ErrorClass::Unreadable));
-    Ok(Past::of(
-        row.try_get("", "leased")?,
-        row.try_get("", "ended")?,
-        class,
-        text("operated_by")?.as_deref(),
-    ))
+    Ok(row
+        .try_get::<Option<String>>("", "error_class")?
+        .map(|class| class.parse().unwrap_or(ErrorClass::Unreadable)))
+}
+
+fn state(row: &QueryResult) -> Result<Past, DbErr> {
+    let operator: Option<String> = row.try_get("", "operated_by")?;
+    Ok(Past::of(row.try_get("", "leased")?, row.try_get("", "ended")?, class(row)?, operator.as_deref()))
 }
 
 fn past_rows(rows: &[QueryResult]) -> Result<Vec<PastRow>, DbErr> {

@@ -1,5 +1,5 @@
-//! Checks that a handler with `Tx` commits once, that only an operator repeats a call with `AtMostOnce`, and that a step
-//! has one effect.
+//! Checks that a handler with `Tx` commits once, that only an operator repeats the call of a step without `or_ask`, and that
+//! a step with it has one effect.
 
 use super::{Broken, Violation};
 use crate::{
@@ -14,7 +14,7 @@ pub(super) struct Guards {
     catch_ups: BTreeMap<(Side, Handler), (usize, usize)>,
     /// The last commit of each event.
     commits: BTreeMap<(Side, Handler, usize), Commit>,
-    /// The calls with `AtMostOnce` that may have had their effect, and that no operator has replayed.
+    /// The calls of steps without `or_ask` that may have had their effect, and that no operator has replayed.
     calls: BTreeMap<(Side, Handler, usize), Process>,
     /// The steps that have had their effect.
     steps: BTreeSet<(Side, Handler, usize)>,
@@ -47,12 +47,12 @@ impl Guards {
             Entry::Called(process, handler, ref events) => {
                 return events.iter().try_for_each(|event| match self.settings.guard(handler) {
                     Some(Guard::Tx) => self.call_with_tx(process, handler, *event, events.len()),
-                    Some(Guard::AtMostOnce) => self.call_once(process, handler, *event),
+                    Some(Guard::StepWithoutAsk) => self.call_once(process, handler, *event),
                     Some(Guard::Step) | None => Ok(()),
                 });
             }
             Entry::Committed(process, handler, event) => return self.commit(process, handler, event),
-            // These errors of a handler with `AtMostOnce` have `not_sent`.
+            // These errors of a step without `or_ask` have `not_sent`.
             Entry::Returned(
                 process,
                 handler,

@@ -190,9 +190,9 @@ impl Ledger {
         let is_in_turn = !account.repeated.contains(&handler) && !account.ended.contains(&handler);
         let is_first = account.effects.insert(handler, effect).is_none() && is_in_turn;
         let Some(key) = account.key().filter(|_| !account.passed.contains(&handler)) else { return Ok(()) };
-        // `AtMostOnce` and `Step` keep the later events from coming again.
+        // A step keeps the later events from coming again.
         let guard = self.settings.guard(handler);
-        let is_alone = matches!(guard, Some(Guard::AtMostOnce | Guard::Step));
+        let is_alone = matches!(guard, Some(Guard::StepWithoutAsk | Guard::Step));
         let last = self.last.entry((handler, key)).or_default();
         *last = if is_alone { place.max(*last) } else { place };
         let [_, mut later] = self.neighbours(place);
@@ -250,12 +250,11 @@ impl Ledger {
         }
     }
 
-    /// The handler is owed these events again, unless it has got them since the command began. With `AtMostOnce` or `Step`, or if the
+    /// The handler is owed these events again, unless it has got them since the command began. With a step, or if the
     /// operator hasn't asked for repeats, it is owed only those that it has never got.
     pub(super) fn end_repeat(&mut self, began: usize, events: &[usize], may_repeat: bool) {
         let (handler, read) = self.repeating.remove(&began).expect("it has begun");
-        let repeats =
-            may_repeat && !matches!(self.settings.guard(handler), Some(Guard::AtMostOnce | Guard::Step));
+        let repeats = may_repeat && !self.settings.has_step(handler);
         for account in self.events.iter_mut().filter(|account| events.contains(&account.number)) {
             if read.contains(&account.number)
                 && !account.ended.contains(&handler)

@@ -1,5 +1,6 @@
 //! Judges a history by the promises to users. It uses no code of the product.
 
+mod calls;
 mod fairness;
 mod fencing;
 mod guards;
@@ -15,6 +16,7 @@ use crate::{
     history::{Entry, OpenRow, Process},
     scenario::{Build, Event, Handler, Kind, Outcome, RATE, Settings, Side},
 };
+use calls::Calls;
 use fairness::{Fairness, Trouble};
 use fencing::Fencing;
 use guards::Guards;
@@ -45,8 +47,10 @@ pub enum Broken {
     EndsOnOldEvent,
     /// A handler runs again after a success, without a crash, a fault or a command.
     Repeated,
-    /// A handler with `Tx` or `AtMostOnce` repeats its effect, although no operator has asked for that.
+    /// A handler with `Tx` or a `Step` repeats its effect, although no operator has asked for that.
     NotOnce,
+    /// The call of a step has had its effect, and is neither finished nor visible as uncertain.
+    EndsUnseen,
     /// An event is delivered before it is due or after its `give_up_after`, or is given up too early.
     WrongTime,
     /// A later call with an event has no larger fencing token.
@@ -85,6 +89,7 @@ pub(crate) struct Checker {
     builds: BTreeMap<Process, Build>,
     ledgers: [Ledger; 2],
     guards: Guards,
+    calls: Calls,
     reports: Reports,
     times: Times,
     fencing: Fencing,
@@ -100,6 +105,7 @@ impl Checker {
         Self {
             settings,
             guards: Guards::new(settings),
+            calls: Calls::new(settings),
             reports: Reports::new(settings),
             times: Times::default(),
             fencing: Fencing::default(),
@@ -118,6 +124,7 @@ impl Checker {
         while let Some((time, entry)) = history.get(self.read) {
             self.check_rate(*time, entry)?;
             self.guards.apply(entry)?;
+            self.calls.apply(entry)?;
             self.reports.apply(*time, entry, &self.builds)?;
             self.times.apply(*time, entry)?;
             self.fencing.apply(entry)?;
@@ -211,7 +218,7 @@ impl Checker {
             Entry::Skipped(side, number, ref handlers) | Entry::GivenUp(side, number, ref handlers) => {
                 self.ledger(side).skip(number, handlers);
             }
-            Entry::Died(side, number, ref handlers) => self.ledger(side).die(number, handlers),
+            Entry::Died { side, event, ref handlers, .. } => self.ledger(side).die(event, handlers),
             Entry::Withheld(process, number, ref handlers) => self.check_dead(process, number, handlers)?,
             Entry::Claimed(process, handler, number)
                 if self.times.is_over(time, process.program.side(), number) =>
@@ -227,6 +234,7 @@ impl Checker {
             }
             Entry::Returned(..)
             | Entry::Outlived(..)
+            | Entry::GotResult(..)
             | Entry::Fenced(..)
             | Entry::TokensResume(..)
             | Entry::Replayed(_)
@@ -327,6 +335,7 @@ impl Checker {
         if let Some(row) = open.first() {
             return Err(Violation::new(Broken::LeftOpen, row.to_string()));
         }
+        self.calls.check_end()?;
         self.ledgers.iter().try_for_each(Ledger::check_end)
     }
 }

@@ -3,7 +3,7 @@
 use super::{Broken, Violation};
 use crate::{
     history::{Entry, Process, Shown},
-    scenario::{Build, Guard, Handler, Mode, Outcome, Settings, Side},
+    scenario::{Build, Handler, Mode, Outcome, Settings, Side},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -51,10 +51,9 @@ impl Reports {
                 }
             }
             Entry::Returned(process, handler, event, outcome) => {
-                let guard = self.settings.guard(handler);
                 let is_batch = matches!(builds[&process].modes.get(&handler), Some(Mode::Batch(_)));
-                // With `AtMostOnce` or `Step`, an error can be reported as an uncertain effect instead.
-                let is_counted = !is_batch && !matches!(guard, Some(Guard::AtMostOnce | Guard::Step));
+                // With a step, an error can be reported as an uncertain effect instead.
+                let is_counted = !is_batch && !self.settings.has_step(handler);
                 let has_effect = outcome.takes_effect() && !self.settings.ends_with_commit(handler);
                 let is_error = matches!(
                     outcome,
@@ -96,7 +95,7 @@ impl Reports {
             !self.disturbed.contains(&side) && !self.restarted.contains(&(side, handler)) && !may_be_purged;
         if (claims_success && !calls.has_effect)
             // An attempt of a step can also fail without a call.
-            || (failed_calls > calls.begun && self.settings.guard(handler) != Some(Guard::Step))
+            || (failed_calls > calls.begun && !self.settings.has_step(handler))
             || (claims_success && is_complete && failed_calls < calls.errors)
         {
             let text = format!(

@@ -204,28 +204,27 @@ async fn a_result_that_is_too_large_or_does_not_decode_causes_no_second_call() {
 }
 
 #[outbox_tests::test(start_paused = true)]
-async fn records_that_no_step_has_written_allow_no_early_call() {
+async fn records_that_no_step_has_written_allow_no_call() {
     use EffectState::{Done, Started, Uncertain};
-    for (state, calls, expected) in
-        [(Started, 1, None), (Uncertain, 0, Some(ErrorClass::Uncertain)), (Done, 0, None)]
-    {
+    let stops = ([0; 3], Some(ErrorClass::Uncertain));
+    for (state, receipt, expected) in [
+        (Started, None, stops),
+        (Uncertain, None, stops),
+        (Uncertain, Some(""), stops),
+        (Uncertain, Some("12345"), ([0, 0, 1], None)),
+        (Done, Some("12345"), ([0; 3], None)),
+    ] {
         let (subject, provider, event) = (Memory::default(), Provider::with(&[]), placed(1));
         let mut record = Effect::started(CHARGE, 0, subject.store().clock().await.unwrap());
-        record.state = state;
+        (record.state, record.receipt) = (state, receipt.map(str::to_owned));
         let change =
             EffectChange { message_id: event.message_id, handler: CHARGE, from: None, to: Some(&record) };
         subject.store().change_effect(&change).await.unwrap();
         let id = subject.append(&[event]).await[0];
-        let mut relay = relay(&subject, provider.router());
-        run_for(&mut relay, 5 * MINUTE).await;
-        assert_eq!(provider.counts(), [0; 3], "{state:?}");
+        relay(&subject, provider.router()).drain().await;
         assert_ne!(effect(&subject, id, false).await.state, Started);
-        relay.drain().await;
-        assert_eq!(
-            (provider.counts(), class(&subject.row_by_id(id).await)),
-            ([calls; 3], expected),
-            "{state:?}"
-        );
+        assert_eq!((provider.counts(), class(&subject.row_by_id(id).await)), expected, "{state:?}");
+        assert!(provider.books().settled.iter().all(|payment| payment == "12345"));
     }
 }
 

@@ -1,6 +1,5 @@
-use crate::handler::at_most_once::Again;
 use outbox_core::{
-    AtMostOnce, Call, ErrorClass, FromMessage, HandlerError, MessageContext, ResultExt, Router, State, Step,
+    Call, ErrorClass, FromMessage, HandlerError, MessageContext, ResultExt, Router, State, Step,
 };
 use outbox_tests::{
     events::{OrderPlaced, placed},
@@ -9,6 +8,23 @@ use outbox_tests::{
 };
 use std::time::Duration;
 use tower::{retry::RetryLayer, timeout::TimeoutLayer};
+
+/// The policy of a layer that retries each error, up to this many times.
+#[derive(Clone)]
+struct Again(u32);
+
+impl<Q: Clone, A, E> tower::retry::Policy<Q, A, E> for Again {
+    type Future = std::future::Ready<()>;
+
+    fn retry(&mut self, _: &mut Q, result: &mut Result<A, E>) -> Option<Self::Future> {
+        self.0 = self.0.checked_sub(1).filter(|_| result.is_err())?;
+        Some(std::future::ready(()))
+    }
+
+    fn clone_request(&mut self, request: &Q) -> Option<Q> {
+        Some(request.clone())
+    }
+}
 
 #[outbox_tests::test(start_paused = true)]
 async fn layers_that_retry_and_cancel_repeat_no_call() {
@@ -99,12 +115,8 @@ async fn a_handler_has_one_step() {
     async fn with<A>(_: OrderPlaced, _: Step, _: A, _: MessageContext) -> Result<(), HandlerError> {
         Ok(())
     }
-    for router in
-        [Router::builder().on(CHARGE, with::<Step>), Router::builder().on(CHARGE, with::<AtMostOnce>)]
-    {
-        let error = router.build().unwrap_err().to_string();
-        assert!(error.contains("give each call a handler of its own"), "{error}");
-    }
+    let error = Router::builder().on(CHARGE, with::<Step>).build().unwrap_err().to_string();
+    assert!(error.contains("give each call a handler of its own"), "{error}");
     let subject = Memory::default();
     subject.append(&[placed(1)]).await;
     relay(&subject, Router::builder().on(CHARGE, with::<Hidden>)).drain().await.assert_dead(1);

@@ -6,3 +6,9 @@ mod ends;
 
 /// Handlers and layers that use their step in unusual ways.
 mod misuse;
+
+/// No call ends unseen, on each database.
+mod unfinished;
+
+/// Steps whose provider can't be asked.
+mod without_ask;

@@ -3,10 +3,10 @@ use axum::{
     http::Request,
 };
 use outbox_core::{
-    AtMostOnce, ErrorClass, HandlerError, MessageContext, OutboxOperator, OutboxStore, Relay, Router,
-    RouterBuilder, State, Step, spi::EffectChange,
+    ErrorClass, HandlerError, MessageContext, OutboxOperator, OutboxStore, Relay, Router, RouterBuilder,
+    State, Step, spi::EffectChange,
 };
-use outbox_seaorm::{HandlerPool, Tx};
+use outbox_seaorm::Tx;
 use outbox_tests::{
     command::outbox,
     database::TestDatabase,
@@ -31,7 +31,6 @@ for_each_database! {
     an_expired_event_is_settled_and_not_charged_again,
     the_settling_time_counts_by_the_clock_of_the_store,
     a_step_within_the_transaction_is_refused_only_where_it_would_block,
-    a_transaction_that_cannot_begin_is_ordinary_only_before_the_body,
     the_commands_say_what_a_replay_does_with_a_step on [sqlite], // The database makes no difference.
     records_are_durable_without_synchronous_commit on [postgres], // Only PostgreSQL has that setting.
 }
@@ -144,34 +143,6 @@ async fn a_step_within_the_transaction_is_refused_only_where_it_would_block(data
     }
 }
 
-async fn a_transaction_that_cannot_begin_is_ordinary_only_before_the_body(database: &TestDatabase) {
-    type Pool = sea_orm::DatabaseConnection;
-    let charge =
-        async |_: OrderPlaced, _: AtMostOnce, cx: MessageContext, state: State<(Provider, Pool)>, tx: Tx| {
-            let State((provider, pool)) = state;
-            provider.charge(cx.message_id()).await?;
-            pool.close().await?;
-            settle(&tx).await
-        };
-    let (subject, provider) = (with_table(database).await, Provider::with(&[]));
-    let router = |pool: Pool| {
-        Router::builder()
-            .state(HandlerPool::new(pool.clone()))
-            .state((provider.clone(), pool))
-            .on(CHARGE, charge)
-    };
-    let id = subject.append(&[placed(1)]).await[0];
-    let closed = database.connect().await;
-    closed.close_by_ref().await.unwrap();
-    relay(&subject, router(closed)).pass().await;
-    let row = subject.row_by_id(id).await;
-    assert_eq!((provider.counts()[0], class(&row)), (0, Some(ErrorClass::Unavailable)));
-
-    relay(&subject, router(database.connect().await)).drain().await;
-    let row = subject.row_by_id(id).await;
-    assert_eq!((provider.counts()[0], class(&row)), (1, Some(ErrorClass::Uncertain)));
-}
-
 async fn console_page(subject: &Sql, path: &str) -> String {
     let console = Console::new(subject.store().clone()).into_router();
     let request = Request::get(path).extension(Operator::new("ann").may_see_payloads(true));
@@ -190,10 +161,7 @@ async fn the_commands_say_what_a_replay_does_with_a_step(database: &TestDatabase
     let shown = run(&["show", "1"]).await.out;
     assert!(shown.contains("asking") && shown.contains("none yet; no other call until 20"), "{shown}");
     assert!(run(&["--json", "show", "1"]).await.json()["effects"][0]["settles_at"].is_string());
-    assert_eq!(
-        run(&["replay", "1"]).await.err,
-        "payments.charge asks its provider before it calls again: 1 row (1)\n"
-    );
+    run(&["replay", "1"]).await;
 
     relay.drain().await;
     for format in [&[][..], &["--json"]] {
@@ -204,14 +172,12 @@ async fn the_commands_say_what_a_replay_does_with_a_step(database: &TestDatabase
         let page = console_page(&subject, &format!("/events/2{query}")).await;
         assert!(page.contains("result-stored") && page.contains("ch_1 &lt;b&gt;") == is_shown, "{page}");
     }
-    let planned = run(&["replay", "--class", "uncertain", "--dry-run"]).await.err;
-    assert_eq!(
-        planned,
-        "the call of payments.charge has a result, so only --repeat-calls repeats it: 1 row (2)\n"
-    );
     assert_eq!(outbox(database, &["replay", "--all", "--repeat-calls"]).await.code, Some(2));
     let repeated = run(&["replay", "2", "--repeat-calls"]).await.err;
-    assert!(repeated.starts_with("warning: the replay deletes the result of payments.charge"), "{repeated}");
+    assert!(
+        repeated.starts_with("payments.charge calls again in 1 row (2), whose call has had"),
+        "{repeated}"
+    );
     relay.drain().await.assert_all_dispatched();
     assert_eq!(provider.counts(), [2, 2, 1]);
 }

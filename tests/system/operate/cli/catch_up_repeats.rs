@@ -90,7 +90,7 @@ async fn a_catch_up_names_the_until_that_leaves_out_its_repeats(database: &TestD
     catch_up(&["--yes"]).await.failed(1, "add `--repeat`");
     catch_up(&["--until", "8d"]).await.failed(2, "--until is before --since");
     let text = catch_up(&["--yes", "--until", limit]).await.success().out;
-    assert!(text.contains("gets 2 events") && text.contains("None of them"), "{text}");
+    assert!(text.contains("gets 2 events") && text.contains("finished any of them"), "{text}");
     assert!(text.contains("These keys have newer events"), "{text}");
     assert_counts_three(database, relay).await;
     catch_up(&["--yes", "--until", limit]).await.failed(1, "2 of them finished after");

@@ -34,7 +34,7 @@ async fn deliveries_are_listed_and_shown_with_their_handlers(database: &TestData
     let message = event["row"]["message_id"].as_str().unwrap();
     let text = outbox(database, &["show", "--message", message]).await.success().out;
     assert!(text.starts_with("row          1\n") && text.contains("handed over to these handlers"), "{text}");
-    outbox(database, &["show", "-999"]).await.failed(1, "succeeds at its first attempt isn't kept");
+    outbox(database, &["show", "-999"]).await.failed(1, "a catch-up replaces it");
     let nothing = outbox(database, &["list", "--handler", "ledger.book"]).await.success();
     assert_eq!(nothing.out, "no rows\n", "it has finished all its events");
 }

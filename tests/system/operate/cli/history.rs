@@ -102,7 +102,7 @@ async fn each_handler_has_the_state_and_the_failures_of_its_calls(database: &Tes
         delivery.contains("succeeded") && !delivery.contains("resolved") && !delivery.contains("slow"),
         "{delivery}"
     );
-    outbox(database, &["show", "-99"]).await.failed(1, "succeeds at its first attempt isn't kept");
+    outbox(database, &["show", "-99"]).await.failed(1, "a catch-up replaces it");
 }
 
 async fn a_purged_delivery_is_no_success(database: &TestDatabase) {

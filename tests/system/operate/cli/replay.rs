@@ -84,7 +84,7 @@ async fn a_bulk_replay_leaves_out_uncertain_events(database: &TestDatabase) {
     let uncertain = dead_order(&subject, ErrorClass::Uncertain).await;
     let timeout = dead_order(&subject, ErrorClass::Timeout).await;
     for (flags, id, says_more) in
-        [(&["--all"][..], timeout, true), (&["--class", "uncertain"], uncertain, false)]
+        [(&["--all"][..], timeout, true), (&["--class", "uncertain", "--call-again"], uncertain, false)]
     {
         let done = outbox(database, &[&["replay", "--yes", "--json"], flags].concat()).await.success();
         assert_eq!(done.err.starts_with("1 uncertain dead letter left out"), says_more, "{done:?}");

@@ -5,7 +5,7 @@ use axum::{
     http::Request,
 };
 use futures_util::FutureExt;
-use outbox_core::{AtMostOnce, HandlerError, ResultExt, Router};
+use outbox_core::{HandlerError, ResultExt, Router, Step};
 use outbox_seaorm::SeaOrmStore;
 use outbox_tests::{
     command::outbox,
@@ -69,10 +69,13 @@ async fn deliver(database: &TestDatabase, rows: &[Row]) {
         }
     };
     let charge = result(2);
-    let router = Router::builder()
-        .on(HANDLERS[0], result(0))
-        .on(HANDLERS[1], result(1))
-        .on(HANDLERS[2], move |order: OrderPlaced, _: AtMostOnce| charge(order).map(ResultExt::not_sent));
+    let router = Router::builder().on(HANDLERS[0], result(0)).on(HANDLERS[1], result(1)).on(
+        HANDLERS[2],
+        move |order: OrderPlaced, step: Step| {
+            let call = charge(order).map(ResultExt::not_sent);
+            step.once(|_| call).into_future()
+        },
+    );
     Sql::new(database).append(&placed_many(rows.len().try_into().unwrap())).await;
     let relay = relay(database, "shop", router);
     pass_until(database, &relay, "outbox WHERE attempts > 0", rows.len().try_into().unwrap()).await;
@@ -177,7 +180,7 @@ async fn seeded_outcomes_and_filters_hide_no_uncertain_call(database: &TestDatab
         assert_rows(&rows_on(&get("skip?").await), &rows, dead, &case);
         assert_rows(&rows_on(&get("retry?state=retrying&").await), &rows, retrying, &case);
         let shown = get("replay?").await;
-        let title = match rows.iter().filter(|row| replayed(**row)).count() {
+        let title = match rows.iter().filter(|row| replayed(**row) && !row.contains(&Uncertain)).count() {
             0 if shown.contains("name=\"uncertain\"") => "Only uncertain dead letters match".to_owned(),
             count => format!("Replay {count} dead letter"),
         };
@@ -193,51 +196,58 @@ async fn a_replay_and_each_confirmation_name_the_uncertain_handler(database: &Te
     assert_eq!(listed["rows"][0]["uncertain_handlers"], serde_json::json!(["pay.charge"]));
     for command in [&["skip", "2"][..], &["process-again", "2"], &["replay", "2", "--dry-run"]] {
         let ended = outbox(database, command).await;
-        assert!((ended.out + &ended.err).contains("uncertain: pay.charge"), "{command:?}");
+        assert!(
+            ended.err.contains("pay.charge") && ended.err.contains("may have had its effect"),
+            "{command:?}"
+        );
     }
     for path in ["/skip?id=1&id=2&id=3", "/replay?id=1&id=2&id=3"] {
         assert_rows(&rows_on(&page(database, path).await), &rows, |_| true, path);
     }
     let bulk = page(database, "/replay?handler=mail.send").await;
-    assert!(bulk.contains("Also replay 2 uncertain events, which calls pay.charge again"), "{bulk}");
+    assert!(
+        bulk.contains("Also replay 2 uncertain events, and call again")
+            && bulk.contains("pay.charge calls again in 2 rows"),
+        "{bulk}"
+    );
     let list = page(database, "/events?handler=mail.send").await;
     assert!(list.contains("href=\"events?handler=pay.charge&amp;class=uncertain\""), "{list}");
 
-    let replayed = outbox(database, &["replay", "1", "2"]).await.success();
+    let replayed = outbox(database, &["replay", "1", "2", "--call-again"]).await.success();
     assert_eq!(replayed.out, "1: replayed as 4\n2: replayed as 5\n");
-    let warning = "warning: the replay calls pay.charge again for 1 uncertain row (2)";
+    let warning = "pay.charge calls again in 1 row (2)";
     assert!(replayed.err.starts_with(warning), "{replayed:?}");
-    let all = ["replay", "--handler", "pay.charge", "--class", "uncertain", "--yes"];
-    assert!(
-        outbox(database, &all).await.success().err.contains("calls pay.charge again for 1 uncertain row (3)")
-    );
+    let all = ["replay", "--handler", "pay.charge", "--class", "uncertain", "--yes", "--call-again"];
+    assert!(outbox(database, &all).await.success().err.contains("pay.charge calls again in 1 row (3)"));
 }
 
 async fn processing_again_without_a_prompt_names_the_uncertain_handler(database: &TestDatabase) {
     deliver(database, &[[Done, Rejected, Done], [Done, Rejected, Uncertain], [Done, Done, Uncertain]]).await;
     outbox(database, &["skip", "3", "--yes"]).await.success();
-    assert_eq!(outbox(database, &["process-again", "1", "--yes"]).await.success().err, "");
-    let ended = outbox(database, &["process-again", "2", "--yes"]).await.success();
-    assert_eq!(ended.out, "2: processed again as 5\n");
-    let warning = "warning: the new event calls pay.charge again for 1 uncertain row (2)";
+    outbox(database, &["process-again", "1", "--yes"]).await.failed(1, "(1), whose call has had its effect");
+    let ended = outbox(database, &["process-again", "2", "--yes", "--call-again"]).await.success();
+    assert_eq!(ended.out, "2: processed again as 4\n");
+    let warning = "pay.charge calls again in 1 row (2)";
     assert!(ended.err.starts_with(warning), "{ended:?}");
     // An operator may have skipped it because the charge had happened.
-    let skipped = outbox(database, &["process-again", "3", "--yes"]).await.success();
-    assert!(skipped.err.contains("calls pay.charge again for 1 uncertain row (3)"), "{skipped:?}");
+    let skipped = outbox(database, &["process-again", "3", "--yes", "--call-again"]).await.success();
+    assert!(skipped.err.contains("pay.charge calls again in 1 row (3)"), "{skipped:?}");
 }
 
 async fn an_uncertain_delivery_is_named_by_each_command_that_repeats_it(database: &TestDatabase) {
     Sql::new(database).append(&placed_many(1)).await;
-    let charge = async |_: OrderPlaced, _: AtMostOnce| Uncertain.result(2);
+    let charge = async |_: OrderPlaced| Uncertain.result(2);
     let relay = relay(database, "shop", Router::builder().on("pay.charge", charge).independent("*"));
     pass_until(database, &relay, "outbox_deliveries WHERE status = 'dead'", 1).await;
     let delivery = deliveries(database, "pay.charge").await.remove(0);
-    let warning = format!("calls pay.charge again for 1 uncertain row ({delivery})");
+    let warning = format!("pay.charge calls again in 1 row ({delivery})");
     // Only events can be processed again.
     let refused = outbox(database, &["process-again", &delivery, "--yes"]).await;
     assert_eq!((refused.code, &*refused.err), (Some(1), ""));
     for command in [&["process-again", "1", "--yes"][..], &["replay", &delivery]] {
-        let ended = outbox(database, command).await.success();
-        assert!(ended.err.contains(&warning), "{ended:?}");
+        outbox(database, command).await.failed(1, &warning).failed(1, "add --call-again");
     }
+    outbox(database, &["retire", "pay.charge"])
+        .await
+        .failed(1, &format!("stays charged in 1 row ({delivery})"));
 }

@@ -128,8 +128,6 @@ fn the_application_clock_is_read_in_few_places() {
             "outbox-core/src/consume/receiver/retention.rs",
             "outbox-core/src/observe/mod.rs",
             "outbox-core/src/raise/envelope.rs",
-            // When a call began, for an operator who looks for it at the provider.
-            "outbox-core/src/relay/once/mod.rs",
             // How late an occurrence is stored by a pass at a given time.
             "outbox-core/src/relay/upkeep/schedules.rs",
             "outbox-core/src/test_clock.rs",

@@ -1,8 +1,8 @@
 use outbox_core::{
-    AtMostOnce, ErrorClass, HandlerError, MessageContext, OutboxOperator, OutboxRow, OutboxStore,
-    OutboxTools, Relay, RelayConfig, Router, RouterBuilder, State, Status,
-    operate::{EffectState, Purge, PurgeTarget, Repeat},
-    testing::{MemoryStore, TestRelay},
+    ErrorClass, HandlerError, MessageContext, OutboxOperator, OutboxRow, OutboxStore, OutboxTools, Relay,
+    RelayConfig, Router, RouterBuilder, State, Status, Step,
+    operate::{EffectState, Purge, PurgeTarget},
+    testing::MemoryStore,
 };
 use outbox_seaorm::SeaOrmStore;
 use outbox_tests::{
@@ -31,7 +31,6 @@ enum Call {
     IsRefused,
     Fails(fn() -> HandlerError),
     HasNoAnswer,
-    FailsAfterItsReceipt,
 }
 
 /// What the next calls do, and how many were made. Later ones succeed.
@@ -52,11 +51,11 @@ impl Provider {
     }
 }
 
-async fn charge(
-    _: OrderPlaced,
-    once: AtMostOnce,
-    State(provider): State<Provider>,
-) -> Result<(), HandlerError> {
+async fn charge(_: OrderPlaced, step: Step, State(provider): State<Provider>) -> Result<(), HandlerError> {
+    step.once(|_| request(provider)).await
+}
+
+async fn request(provider: Provider) -> Result<(), HandlerError> {
     let call = {
         let (script, calls) = &mut *provider.0.lock().unwrap();
         *calls += 1;
@@ -68,14 +67,7 @@ async fn charge(
         Call::IsRefused => Err(HandlerError::not_sent("connection refused")),
         Call::Fails(error) => Err(error()),
         Call::HasNoAnswer => Err(HandlerError::uncertain("connection reset")),
-        Call::Succeeds | Call::FailsAfterItsReceipt => {
-            once.receipt("ch_1 <b>\0");
-            if matches!(call, Call::Succeeds) {
-                Ok(())
-            } else {
-                Err(HandlerError::not_sent("the disk is full"))
-            }
-        }
+        Call::Succeeds => Ok(()),
     }
 }
 
@@ -115,17 +107,15 @@ async fn crash(subject: &impl Subject, provider: &Provider) {
 }
 
 async fn each_end_of_a_call(subject: &impl Subject) {
-    let receipt = || Some("ch_1 <b>".to_owned());
     for (call, calls, expected) in [
-        (Call::Succeeds, 1, (EffectState::Done, receipt())),
-        (Call::IsRefused, 2, (EffectState::Done, receipt())),
+        (Call::Succeeds, 1, (EffectState::Done, None)),
+        (Call::IsRefused, 2, (EffectState::Done, None)),
         (Call::Hangs, 1, (EffectState::Uncertain, None)),
         (Call::Panics, 1, (EffectState::Uncertain, None)),
         (Call::HasNoAnswer, 1, (EffectState::Uncertain, None)),
         (Call::Fails(timed_out), 1, (EffectState::Uncertain, None)),
         (Call::Fails(|| HandlerError::unavailable("503")), 1, (EffectState::Uncertain, None)),
         (Call::Fails(|| HandlerError::terminal("400")), 1, (EffectState::Uncertain, None)),
-        (Call::FailsAfterItsReceipt, 1, (EffectState::Uncertain, receipt())),
     ] {
         let provider = Provider::with(&[call]);
         subject.append(&[placed(1)]).await;
@@ -145,7 +135,7 @@ async fn each_end_of_a_call(subject: &impl Subject) {
     let row = finish(subject, provider.router()).await;
     assert_eq!(
         (provider.calls(), row.status, effect(subject, &row).await),
-        (2, Status::Dispatched, (EffectState::Done, receipt()))
+        (2, Status::Dispatched, (EffectState::Done, None))
     );
 }
 
@@ -176,9 +166,8 @@ async fn records_are_shown_and_purged_with_the_history(database: &TestDatabase) 
         .await
         .unwrap();
     assert_eq!((finish(&subject, provider.router()).await.status, provider.calls()), (Status::Dispatched, 1));
-    assert!(outbox(database, &["show", &id.to_string()]).await.success().out.contains("ch_1 <b>"));
     let shown = outbox(database, &["--json", "show", &id.to_string()]).await.success().json();
-    assert_eq!([&shown["effects"][0]["state"], &shown["effects"][0]["receipt"]], ["done", "ch_1 <b>"]);
+    assert_eq!(shown["effects"][0]["state"], "done");
 
     subject.append(&[placed(2)]).await;
     finish(&subject, provider.router()).await;
@@ -197,19 +186,6 @@ async fn records_are_shown_and_purged_with_the_history(database: &TestDatabase) 
         ),
         (1, 1)
     );
-}
-
-#[outbox_tests::test]
-async fn only_a_flag_repeats_a_call_that_has_a_receipt() {
-    let (subject, provider) = (Memory::default(), Provider::with(&[Call::FailsAfterItsReceipt]));
-    subject.append(&[placed(1)]).await;
-    let row = finish(&subject, provider.router()).await;
-    subject.store().replay(row.id, "ann", None).await.unwrap();
-    let row = finish(&subject, provider.router()).await;
-    assert_eq!((provider.calls(), class(&row)), (1, Some(ErrorClass::Uncertain)));
-    assert!(row.last_error.unwrap().1.contains("`--repeat-calls`"));
-    subject.store().replay_repeating(row.id, Repeat::AllCalls, "ann", None).await.unwrap();
-    assert_eq!((finish(&subject, provider.router()).await.status, provider.calls()), (Status::Dispatched, 2));
 }
 
 #[outbox_tests::test]
@@ -247,31 +223,6 @@ async fn a_provider_that_hangs_does_not_turn_a_backlog_into_dead_letters() {
     assert!((10..100).contains(&provider.calls()), "{}", provider.calls());
 }
 
-/// The policy of a layer that retries each error, up to this many times.
-#[derive(Clone)]
-pub(super) struct Again(pub(super) u32);
-
-impl<Q: Clone, A, E> tower::retry::Policy<Q, A, E> for Again {
-    type Future = std::future::Ready<()>;
-
-    fn retry(&mut self, _: &mut Q, result: &mut Result<A, E>) -> Option<Self::Future> {
-        self.0 = self.0.checked_sub(1).filter(|_| result.is_err())?;
-        Some(std::future::ready(()))
-    }
-
-    fn clone_request(&mut self, request: &Q) -> Option<Q> {
-        Some(request.clone())
-    }
-}
-
-#[outbox_tests::test]
-async fn a_layer_that_retries_repeats_no_call() {
-    let (subject, provider) = (Memory::default(), Provider::with(&[Call::IsRefused, Call::Fails(timed_out)]));
-    subject.append(&[placed(1)]).await;
-    let row = finish(&subject, provider.router().layer(tower::retry::RetryLayer::new(Again(5)))).await;
-    assert_eq!((class(&row), row.attempts, provider.calls()), (Some(ErrorClass::Uncertain), 1, 2));
-}
-
 /// Replays of many rows leave out the class `uncertain`.
 #[outbox_tests::test]
 async fn the_rejection_of_another_handler_hides_no_uncertain_effect() {
@@ -294,8 +245,8 @@ async fn the_rejection_of_another_handler_hides_no_uncertain_effect() {
 async fn an_event_that_is_too_late_hides_no_uncertain_effect() {
     let (subject, provider) = (Memory::default(), Provider::with(&[Call::Hangs]));
     let events = [1, 2].map(|account_id| outbox_core::Envelope::new(&CodeRequested { account_id }).unwrap());
-    let send = |_: CodeRequested, once: AtMostOnce, state: State<Provider>| {
-        charge(OrderPlaced { order_id: 1, total_cents: 1 }, once, state)
+    let send = |_: CodeRequested, step: Step, state: State<Provider>| {
+        charge(OrderPlaced { order_id: 1, total_cents: 1 }, step, state)
     };
     let router = || Router::builder().state(provider.clone()).on(ID, send);
     subject.append(&events[..1]).await;
@@ -310,15 +261,4 @@ async fn an_event_that_is_too_late_hides_no_uncertain_effect() {
         (ends.collect(), provider.calls()),
         (vec![(ErrorClass::Uncertain, false), (ErrorClass::TooLate, true)], 1)
     );
-}
-
-#[outbox_tests::test]
-async fn a_test_relay_calls_such_a_handler() {
-    let store = MemoryStore::default();
-    store.append_envelopes(&[placed(1)]).unwrap();
-    let charge = async |_: OrderPlaced, _: AtMostOnce| Ok::<(), HandlerError>(());
-    TestRelay::new(store, Router::builder().on(ID, charge).build().unwrap())
-        .drain()
-        .await
-        .assert_all_dispatched();
 }
