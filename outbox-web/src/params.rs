@@ -8,6 +8,9 @@ use std::collections::BTreeSet;
 /// The most events that one request selects. No page offers more.
 const MAX_IDS: usize = ListRequest::MAX_LIMIT as usize;
 
+/// The tick box with which an operator allows an action to call again.
+pub(crate) const CALL_AGAIN_FIELD: &str = "call-again";
+
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Params(pub(crate) Vec<(String, String)>);
 
@@ -42,12 +45,12 @@ impl Params {
         Ok(())
     }
 
-    /// Parses the `id` parameters, which select events. If there are any, rejects all other parameters except `reason`.
+    /// Parses the `id` parameters, which select events. If there are any, rejects all other parameters except those of a confirmation.
     pub(crate) fn ids(&self) -> Result<BTreeSet<RowId>, Failure> {
         if self.0.iter().all(|(name, _)| name != "id") {
             return Ok(BTreeSet::new());
         }
-        self.only(&["id", "reason"])?;
+        self.only(&["id", "reason", CALL_AGAIN_FIELD])?;
         if self.all("id").count() > MAX_IDS {
             return Err(Failure::bad_request(format!(
                 "It selects more than {MAX_IDS} events. Select fewer, or use a filter."

@@ -14,8 +14,9 @@ use chrono::DateTime;
 use outbox_core::{
     Envelope, ErrorClass, HandlerError, OutboxOperator, Relay, RelayConfig, Router, RouterBuilder, RowId,
     State, Status, Step, StoreErrorKind,
-    operate::{HandlerHistory, ListFilter, ListRequest, Pause, ReplayPlan},
+    operate::{HandlerHistory, ListFilter, ListRequest, Pause, Repeat, ReplayPlan},
     sensitive::{self, KeyRing, Sealed, SealingKey},
+    spi::{AffectedCalls, CallAction, rows_by_id},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::{
@@ -89,6 +90,12 @@ pub async fn check_changed_results(subject: &impl Subject) {
         Paid { id: u8, cents: u8 },
     }
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(untagged)]
+    enum Alike {
+        Paid(u8),
+        Declined(u8),
+    }
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
     struct Skipped {
         #[serde(skip)]
         cents: u8,
@@ -100,6 +107,11 @@ pub async fn check_changed_results(subject: &impl Subject) {
     let paid = || Untagged::Paid { id: 1, cents: 9 };
     assert_eq!(results_of(subject, paid).await, (vec![paid()], stops));
     assert_eq!(results_of(subject, || Some(None::<u8>)).await, (vec![Some(None)], stops));
+    assert_eq!(results_of(subject, || Alike::Declined(1)).await, (vec![Alike::Declined(1)], stops));
+    let newest = rows_by_id(subject.store(), &[subject.rows().await.pop().unwrap().id]).await.unwrap();
+    let mut calls = AffectedCalls::default();
+    calls.add(subject.store(), CallAction::Replay(Repeat::UncertainCalls), &newest).await.unwrap();
+    assert!(calls.lines().concat().contains("stays uncertain"), "{calls:?}");
     let maps = || ((0..40_u8).map(|n| (n, n)).collect::<HashMap<_, _>>(), (0..40_u8).collect::<HashSet<_>>());
     assert_eq!(results_of(subject, maps).await, (vec![maps(), maps()], None));
     assert_eq!(results_of(subject, || Skipped { cents: 9 }).await.0[0], Skipped { cents: 0 }, "in a test");

@@ -72,15 +72,19 @@ pub(super) async fn forget(
     Ok(Exit::Success)
 }
 
-/// Prints the unfinished calls of the deliveries that a retirement deletes.
+/// Prints the unfinished calls that a retirement abandons, in the handler's deliveries and in shared rows.
 async fn report_calls(context: &mut Context<'_>, handler: &str, event: Option<&str>) -> Result<(), Failure> {
+    let events = context.target.store.control(None).await?.events_of(handler);
     for state in [StateFilter::Live, StateFilter::Replayable] {
         let mut filter = ListFilter::default();
         (filter.state, filter.handler, filter.event_type) =
             (state, Some(handler.into()), event.map(Into::into));
+        filter.handler_events.clone_from(&events);
         let mut counter = Counter::new(context, &filter, None).await?;
         counter.action = Some(CallAction::Abandon);
-        counter.count(context).await?.report_calls(context, false)?;
+        let mut selected = counter.count(context).await?;
+        selected.calls.keep_only(handler);
+        selected.report_calls(context, false)?;
     }
     Ok(())
 }

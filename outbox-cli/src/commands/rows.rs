@@ -11,7 +11,7 @@ use crate::{
 };
 use outbox_core::{
     RowId,
-    operate::{ListFilter, OperateError, Repair, StateFilter},
+    operate::{ListFilter, ListedRow, OperateError, Repair, StateFilter},
     spi::{CallAction, RowState},
 };
 
@@ -55,6 +55,15 @@ pub(super) async fn process_again(context: &mut Context<'_>, args: &ProcessAgain
         filter.message_id = Some(event.message_id);
         let mut rows = selection::of_filter(context, &filter, None).await?.rows;
         rows.retain(|row| row.id == event.id || row.id.is_delivery());
+        let is_open =
+            |row: &&ListedRow| row.id.is_delivery() && row.resolved_at.is_none() && row.replayed_as.is_none();
+        for ListedRow { id, .. } in
+            rows.iter().filter(is_open).filter(|row| !row.uncertain_handlers.is_empty())
+        {
+            context.console.print_error(&format!(
+                "the uncertain delivery {id} stays open; skip it, because its replay would call once more"
+            ));
+        }
         selected.calls.add(&*context.target.store, CallAction::ProcessAgain, &rows).await?;
     }
     selected.report_calls(context, args.call_again)?;

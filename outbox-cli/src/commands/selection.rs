@@ -257,7 +257,7 @@ impl Selection {
 
     pub(super) fn json(&self) -> serde_json::Value {
         let truncated = self.has_more || !self.is_listed();
-        json!({ "dry_run": true, "rows": json::rows(&self.rows), "count": self.total, "truncated": truncated })
+        json!({ "dry_run": true, "rows": json::rows(&self.rows), "count": self.total, "truncated": truncated, "calls": self.calls.lines() })
     }
 
     /// Shows the rows and asks for confirmation. Fails if there are none.

@@ -8,7 +8,7 @@ use crate::panics::catch_panic;
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
-use std::{cell::RefCell, collections::BTreeMap, fmt::Display};
+use std::{cell::RefCell, collections::BTreeMap, fmt::Display, mem::discriminant};
 
 const CHANGES: &str = "changes when it is read back from JSON, so handlers receive a different value than the one that was \
     raised. Check its `skip_deserializing`, `rename` and conversions, and the order of the variants of an `untagged` enum";
@@ -78,7 +78,10 @@ pub(super) fn check(name: &dyn Display, json: &str, somes: usize, read: &impl Se
 pub(crate) fn stable_json<T: Serialize + DeserializeOwned>(value: &T) -> Option<String> {
     let json = serde_json::to_string(value).ok()?;
     let read: T = catch_panic(|| serde_json::from_str(&json)).ok()?.ok()?;
-    let form = |json: &str, value: &T| Some((canonical(&json.parse().ok()?), count_null_somes(json, value)?));
+    // The variants of an `untagged` enum can have the same JSON.
+    let form = |json: &str, value: &T| {
+        Some((canonical(&json.parse().ok()?), count_null_somes(json, value)?, discriminant(value)))
+    };
     (form(&json, value)? == form(&serde_json::to_string(&read).ok()?, &read)?).then_some(json)
 }
 

@@ -28,7 +28,7 @@ pub use verdict::{Verdict, Verdicts};
 pub(crate) use cancel::Cancellable;
 pub(crate) use context::ActiveLease;
 pub(crate) use guard::{ErasedHandler, call_and_finish, catch_panic, run_handler};
-pub(crate) use step::{StepFunctions, StepRunner, StepSlot};
+pub(crate) use step::{NOT_STORED, StepFunctions, StepRunner, StepSlot};
 
 use crate::event::OutboxEvent;
 use std::{future::Future, pin::Pin};

@@ -23,8 +23,8 @@ use std::{
 /// The most characters of a stored result, which is the size of its column on MySQL.
 const MAX_RESULT_CHARS: usize = 2_000;
 
-/// The text that is stored instead of a result that can't be. It isn't JSON, so it never decodes.
-const NOT_STORED: &str = "(a result that was too large, or didn't survive JSON)";
+/// The text that is stored instead of a result that can't be. It has to stay the same, because stored records have it.
+pub(crate) const NOT_STORED: &str = "(a result that was too large, or wasn't JSON)";
 
 const BLOCKED: &str = "the handler's transaction is open, and keeps SQLite from recording the step; await the step \
     before `tx.begin()`";

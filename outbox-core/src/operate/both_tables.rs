@@ -70,7 +70,10 @@ impl Table {
 /// handler, and the result of a step is shown only with the payload.
 pub fn shown_effects(row: &ListedRow, mut effects: Vec<Effect>) -> Vec<Effect> {
     effects.retain(|effect| row.handler.as_ref().is_none_or(|own| *own == effect.handler));
-    for effect in effects.iter_mut().filter(|effect| effect.is_step() && row.contents.is_none()) {
+    for effect in effects
+        .iter_mut()
+        .filter(|effect| effect.is_step() && !effect.lacks_value() && row.contents.is_none())
+    {
         effect.receipt.iter_mut().for_each(String::clear);
     }
     effects

@@ -40,7 +40,7 @@ impl Consequence {
             _ if !covers(Repeat::AllCalls) => return None,
             CallAction::Abandon => Self::StaysCharged,
             CallAction::Replay(repeat) if covers(repeat) => Self::CallsAgain,
-            CallAction::Replay(_) if effect.has_result() => Self::UsesResult,
+            CallAction::Replay(_) if effect.has_result() && !effect.lacks_value() => Self::UsesResult,
             CallAction::Replay(_) if effect.settles_at().is_some() => Self::AsksFirst,
             CallAction::Replay(_) => Self::StaysUncertain,
         })
@@ -104,6 +104,11 @@ impl AffectedCalls {
         ids.extend((ids.len() < MAX_NAMED_ROWS).then(|| row.to_string()));
     }
 
+    /// Leaves out the calls of all other handlers.
+    pub fn keep_only(&mut self, handler: &str) {
+        self.0.retain(|(_, own, _), _| own == handler);
+    }
+
     /// Whether the action calls again, and so needs the operator's explicit consent.
     pub fn calls_again(&self) -> bool {
         self.0.keys().any(|(consequence, ..)| *consequence == Consequence::CallsAgain)
@@ -115,11 +120,13 @@ impl AffectedCalls {
         for ((consequence, handler, has_happened), (count, ids)) in &self.0 {
             let rows = if *count == 1 { "row" } else { "rows" };
             let ids = ids.join(", ") + if *count > ids.len() { ", and more" } else { "" };
-            let has = if *has_happened { "has" } else { "may have" };
+            let call = match (has_happened, consequence) {
+                (true, _) => "whose call has",
+                (false, Consequence::StaysCharged) => "if its call has",
+                (false, _) => "whose call may have",
+            };
             let consequence = consequence.as_str();
-            lines.push(format!(
-                "{handler} {consequence} in {count} {rows} ({ids}), whose call {has} had its effect"
-            ));
+            lines.push(format!("{handler} {consequence} in {count} {rows} ({ids}), {call} had its effect"));
         }
         lines
     }

@@ -4,6 +4,7 @@ use super::delivery::split_queue_name;
 use crate::{
     clock::after,
     event::MessageId,
+    handler::NOT_STORED,
     row::{ErrorClass, HandlerState, LeaseToken, Progress},
 };
 use chrono::{DateTime, Utc};
@@ -69,9 +70,14 @@ impl Effect {
         self.state != EffectState::Done && self.receipt.is_some()
     }
 
+    /// Whether the effect has happened, but its result wasn't stored.
+    pub(crate) fn lacks_value(&self) -> bool {
+        self.has_result() && self.receipt.as_deref() == Some(if self.is_step() { NOT_STORED } else { "" })
+    }
+
     /// Returns the JSON from which a step reads its result. A receipt becomes a string.
     pub(crate) fn result_json(&self) -> Option<String> {
-        let text = self.receipt.clone().filter(|text| !text.is_empty())?;
+        let text = self.receipt.clone().filter(|_| !self.lacks_value())?;
         Some(if self.is_step() { text } else { serde_json::Value::String(text).to_string() })
     }
 

@@ -5,13 +5,13 @@ use super::{
     counted::Counted,
     repair::{REPLAY, RepairKind},
     replay_many,
-    selected::{self, CALL_AGAIN_FIELD, Confirmation},
+    selected::{self, Confirmation},
 };
 use crate::{
     access::Permission,
     context::{Context, Cx},
     failure::Failure,
-    params::Params,
+    params::{CALL_AGAIN_FIELD, Params},
 };
 use axum::{Extension, Form, http::StatusCode, response::Response};
 use maud::html;

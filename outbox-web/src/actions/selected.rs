@@ -9,6 +9,7 @@ use crate::{
     failure::Failure,
     filter::{Filter, breadcrumb, invalid},
     layout::{Page, Tab},
+    params::CALL_AGAIN_FIELD,
     parts::{ago, class, event_name, hidden, reason_field, recipient, state, submission},
     text::plural,
 };
@@ -26,9 +27,6 @@ use std::collections::BTreeSet;
 
 /// The number of events that a confirmation page shows if it can't list all.
 const SAMPLE_EVENTS: usize = 20;
-
-/// The tick box with which an operator allows an action to call again.
-pub(super) const CALL_AGAIN_FIELD: &str = "call-again";
 
 /// The contents of the confirmation page for an action on selected events.
 pub(super) struct Confirmation<'a> {

@@ -21,7 +21,7 @@ const CHECK: &str =
     "the effect may have happened; check that, then skip the event, or replay it to call again";
 const ASK_AGAIN: &str = "the effect may have happened; replay the event to ask the provider again, or check it and skip the event";
 const HAS_HAPPENED: &str =
-    "the effect has happened; a replay uses its stored result, and `skip` ends the event without undoing it";
+    "the effect has happened; a replay doesn't repeat it, and `skip` ends the event without undoing it";
 
 /// A change applies to `known` immediately, and [`save`](Self::save) writes it. So the end of the attempt still writes
 /// what a cancelled handler has found out.

@@ -175,7 +175,11 @@ impl Peers {
         let update = RegistryUpdate { change: &change, now: self.shared.now };
         let deleted = with_time_limit(STORE_TIMEOUT, self.shared.store.update_registry(&update)).await?;
         if deleted > 0 {
-            log!(info, deliveries = deleted, "deleted deliveries that their handlers are no longer owed");
+            log!(
+                warn,
+                deliveries = deleted,
+                "deleted deliveries that their handlers are no longer owed, with any uncertain ones"
+            );
         }
         Ok(deleted >= u64::from(RegistryUpdate::MAX_DELETED))
     }

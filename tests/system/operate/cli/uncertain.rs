@@ -196,10 +196,7 @@ async fn a_replay_and_each_confirmation_name_the_uncertain_handler(database: &Te
     assert_eq!(listed["rows"][0]["uncertain_handlers"], serde_json::json!(["pay.charge"]));
     for command in [&["skip", "2"][..], &["process-again", "2"], &["replay", "2", "--dry-run"]] {
         let ended = outbox(database, command).await;
-        assert!(
-            ended.err.contains("pay.charge") && ended.err.contains("may have had its effect"),
-            "{command:?}"
-        );
+        assert!(ended.err.contains("pay.charge") && ended.err.contains("had its effect"), "{command:?}");
     }
     for path in ["/skip?id=1&id=2&id=3", "/replay?id=1&id=2&id=3"] {
         assert_rows(&rows_on(&page(database, path).await), &rows, |_| true, path);
@@ -210,6 +207,9 @@ async fn a_replay_and_each_confirmation_name_the_uncertain_handler(database: &Te
             && bulk.contains("pay.charge calls again in 2 rows"),
         "{bulk}"
     );
+    let retired = outbox(database, &["retire", "pay.charge"]).await;
+    retired.failed(1, "pay.charge stays charged in 2 rows (2, 3), if its call has had its effect");
+    assert!(!outbox(database, &["retire", "mail.send"]).await.err.contains("pay.charge"));
     let list = page(database, "/events?handler=mail.send").await;
     assert!(list.contains("href=\"events?handler=pay.charge&amp;class=uncertain\""), "{list}");
 
@@ -247,6 +247,7 @@ async fn an_uncertain_delivery_is_named_by_each_command_that_repeats_it(database
     for command in [&["process-again", "1", "--yes"][..], &["replay", &delivery]] {
         outbox(database, command).await.failed(1, &warning).failed(1, "add --call-again");
     }
+    outbox(database, &["process-again", "1"]).await.failed(1, &format!("delivery {delivery} stays open"));
     outbox(database, &["retire", "pay.charge"])
         .await
         .failed(1, &format!("stays charged in 1 row ({delivery})"));
