@@ -1,6 +1,13 @@
 //! The seeds of the ordinary test run.
 
-use crate::{Detail, Report, Scenario, history::Entry, run, scenario::Outcome, shrink};
+use crate::{
+    Detail, Report, Scenario,
+    checker::{Broken, Checker},
+    history::Entry,
+    run,
+    scenario::{Build, Event, Guard, Handler, Kind, Outcome, Program, Rollout, Settings, Side, Step},
+    shrink,
+};
 use std::{ops::Range, time::Duration};
 
 /// Makes a test of each fifty seeds, so that they use all cores.
@@ -75,6 +82,36 @@ fn shows_a_late_success_as_finished(report: &Report) -> bool {
         };
         (shown.state, shown.failed_calls) == ("finished", 0) && entries().any(is_its_error)
     })
+}
+
+/// A call has its effect without a result, and another handler uses the last attempt. Few seeds have both in one row.
+#[test]
+fn the_checker_finds_a_call_that_ends_unseen() {
+    let mut settings = Settings { max_attempts: 1, has_one_trouble: false, ..Scenario::of(0).settings };
+    settings.handler_time = Duration::ZERO;
+    settings.guards = Handler::ALL.map(|handler| (handler == Handler::Mail).then_some(Guard::Step));
+    let calls =
+        |handler, outcome| Step::Calls { side: Side::Outbox, handler, tenant: None, outcome, times: Some(1) };
+    let event =
+        Event { kind: Kind::Placed, is_v2: true, key: Some(0), tenant: 0, delay: None, expires: false };
+    let steps = [
+        Step::Deploy(Program::Shop, 0, Rollout::Beside),
+        calls(Handler::Mail, Outcome::Uncertain),
+        calls(Handler::Sms, Outcome::Transient),
+        Step::Save(vec![event]),
+    ];
+    let steps = steps.map(|step| (Duration::from_secs(1), step)).into();
+    let mut report =
+        run(&Scenario { settings, builds: vec![Build::complete()], steps, noise: 0 }, Detail::Full);
+    assert_eq!(report.violation, None, "{report}");
+
+    for (_, entry) in &mut report.history {
+        if let Entry::Died { is_uncertain, .. } = entry {
+            *is_uncertain = false;
+        }
+    }
+    let checked = Checker::new(settings).read(&report.history).map_err(|violation| violation.broken);
+    assert_eq!(checked, Err(Broken::EndsUnseen), "{report}");
 }
 
 /// Runs a seed with other timings until it has a situation. Each change of the relay shifts which timings have it.
