@@ -47,7 +47,10 @@ impl Provider {
     }
 
     fn router(&self) -> RouterBuilder {
-        Router::builder().state(self.clone()).on(ID, charge).timeout(ID, Duration::from_millis(100))
+        // The timeout also covers the recording of the call, so it is short only if the next call hangs.
+        let (script, calls) = &*self.0.lock().unwrap();
+        let seconds = if matches!(script.get(*calls), Some(Call::Hangs)) { 1 } else { 60 };
+        Router::builder().state(self.clone()).on(ID, charge).timeout(ID, Duration::from_secs(seconds))
     }
 }
 
