@@ -178,11 +178,11 @@ async fn entries_stay_while_polls_succeed(database: &TestDatabase) {
 
 async fn a_poll_from_before_a_freeze_does_not_keep_entries(database: &TestDatabase) {
     let (frozen, statements) = observed_cache(database).await;
-    let running = Cache::new(database.db.clone()).await.unwrap();
-    assert_eq!(are_renamed(&running).await, [false, false]);
     let mut poll = pin!(maybe_done(async { frozen.poll().await.unwrap() }));
     poll.as_mut().now_or_never();
     until("the poll has its answer", async || !statements.take().is_empty()).await;
+    let running = Cache::new(database.db.clone()).await.unwrap();
+    assert_eq!(are_renamed(&running).await, [false, false]);
     database.db.execute_unprepared("UPDATE products SET name = 'new'").await.unwrap();
     until("younger entries have expired", async || are_renamed(&running).await == [true, true]).await;
     poll.await;
