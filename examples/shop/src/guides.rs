@@ -161,15 +161,6 @@ pub async fn settle(
     Ok(())
 }
 
-/// Stands for the client that sends text messages. Returns the id of the message.
-///
-/// # Errors
-///
-/// Those of the client.
-pub async fn send_text(order_id: i32) -> io::Result<String> {
-    Ok(format!("text-{order_id}"))
-}
-
 /// Stands for the search for a payment.
 ///
 /// # Errors

@@ -4,8 +4,8 @@ mod guides;
 
 pub use guides::{
     CreateOrders, CustomerOutdated, Mailer, Migrator, OrderCancelled, OrderShipped, Parcel, PaymentOverdue,
-    PaymentPending, checkouts, find_payment, from_your_vault, is_paid, parcels, pay, post, products,
-    send_text, settle, upload,
+    PaymentPending, checkouts, find_payment, from_your_vault, is_paid, parcels, pay, post, products, settle,
+    upload,
 };
 
 use outbox_seaorm::prelude::*;
