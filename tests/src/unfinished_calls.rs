@@ -225,7 +225,7 @@ pub async fn check_expiry_elsewhere(subject: &impl Subject) {
 /// The store rejects the records of a step for two seconds after its call.
 pub async fn check_outage_after_call(subject: &impl Subject) {
     let (provider, id) = (Provider::with(&[]).asked(false), subject.append(&[placed(1)]).await[0]);
-    provider.books().settle_errors.push_back(HandlerError::unavailable("the database is away"));
+    provider.books().settle_errors.push_back(HandlerError::unavailable("the database is unreachable"));
     let (books, rejected) = (provider.clone(), AtomicU32::new(0));
     let store = Interposed::new(subject.store().clone(), move |asked| {
         let is_away = matches!(asked, Asked::ChangeEffect) && books.counts()[0] == 1;

@@ -162,7 +162,7 @@ async fn end_without_calls(
     kills_relays: bool,
 ) -> Option<Transition> {
     let (row, steps) = (&*task.claimed, task.open_steps(shared, &[]));
-    // A handler that this relay lacks can have made a call in another one.
+    // A handler that this relay lacks can have made a call in another relay.
     let mut handlers: Vec<_> =
         others.iter().map(String::as_str).filter(|id| !steps.contains(id)).chain(steps.clone()).collect();
     handlers.retain(|id| row.claims > 1 && !row.progress.contains_key(*id));

@@ -1,4 +1,4 @@
-//! Reads the selected events, or counts those that match a filter, for a confirmation page.
+//! Reads the selected events, or counts the events that match a filter, for a confirmation page.
 
 use crate::{context::Context, failure::Failure, filter::invalid, params::Params, text::number};
 use axum::http::StatusCode;
@@ -37,7 +37,7 @@ pub(super) struct Counted {
     pub(super) has_more: bool,
     /// The number of events that the filter has left out because their history has an uncertain handler.
     pub(super) uncertain: u64,
-    /// The calls of all counted events, including those that were left out.
+    /// The calls of all counted events, including the uncertain events that were left out.
     pub(super) calls: AffectedCalls,
 }
 

@@ -155,7 +155,7 @@ impl Record {
         Ok(())
     }
 
-    /// Writes the known record at the end of an attempt, and waits for a database that is away. If that fails, the stored record
+    /// Writes the known record at the end of an attempt, and waits for a database that is unreachable. If that fails, the stored record
     /// still prevents another call.
     pub(super) async fn close(&mut self, message: &MessageContext) {
         let (began, lease_ends) = (Instant::now(), message.lease_ends());
