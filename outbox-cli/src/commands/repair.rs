@@ -16,14 +16,21 @@ use outbox_core::{
     spi::RepairSteps,
 };
 
-/// Acts on the rows with these ids.
+/// Acts on the rows with these ids, except the rows that `checked` has refused.
 pub(super) async fn of_ids(
     context: &mut Context<'_>,
     repair: Repair<'_>,
     ids: &[RowId],
+    checked: &Selection,
 ) -> Result<Exit, Failure> {
     let mut report = RowReport::new(verb(repair));
-    apply(context, repair, ids, ids.len() as u64, &mut report).await?;
+    for part in ids.chunk_by(|first, next| checked.refusal(*first).or(checked.refusal(*next)).is_none()) {
+        if let Some(refusal) = checked.refusal(part[0]) {
+            report.add(context, vec![RowResult { id: part[0], result: Err(refusal) }]).await;
+        } else if !apply(context, repair, part, ids.len() as u64, &mut report).await? {
+            break;
+        }
+    }
     context.console.end_progress();
     report.finish(context)
 }
@@ -39,7 +46,7 @@ pub(super) async fn of_selection(
     }
     let Some(matches) = selection.second_pass() else {
         let ids = selection.order.clone().arrange(selection.rows.iter().map(|row| row.id).collect());
-        return of_ids(context, repair, &ids).await;
+        return of_ids(context, repair, &ids, selection).await;
     };
     let mut report = RowReport::new(verb(repair));
     let ended = of_matches(context, repair, matches, selection, &mut report).await;

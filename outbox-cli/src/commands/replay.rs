@@ -56,7 +56,7 @@ pub(super) async fn run(context: &mut Context<'_>, args: &args::Replay) -> Resul
         return selected.print(context, "row", "replayed");
     }
     order.add(&*context.target.store, &selected.rows).await?;
-    repair::of_ids(context, replay, &order.arrange(ids)).await
+    repair::of_ids(context, replay, &order.arrange(ids), &selected).await
 }
 
 async fn replay_matching(

@@ -3,7 +3,7 @@
 use super::{
     Context, filter, operator_name, repair,
     report::{RowReport, RowResult},
-    selection::{self, Counter, row_ids},
+    selection::{self, Counter, Selection, row_ids},
 };
 use crate::{
     args::{ProcessAgain, Release, RetryNow},
@@ -71,9 +71,12 @@ pub(super) async fn process_again(context: &mut Context<'_>, args: &ProcessAgain
         selected.confirm(context, "processed again by all handlers, which can repeat their effects").await?;
     }
     let store = &context.target.store;
-    let by = &*by;
-    let results =
-        for_each_row(&ids, |id| async move { store.process_again(id, by, reason).await.map(Some) }).await;
+    let (by, selected) = (&*by, &selected);
+    let process = |id| async move {
+        selected.refusal(id).map_or(Ok(()), Err)?;
+        store.process_again(id, by, reason).await.map(Some)
+    };
+    let results = for_each_row(&ids, process).await;
     report(context, "processed again", results).await
 }
 
@@ -86,7 +89,7 @@ pub(super) async fn retry_now(context: &mut Context<'_>, args: &RetryNow) -> Res
                 .await?
                 .print(context, "row", ACTION);
         }
-        return repair::of_ids(context, Repair::RetryNow, &ids).await;
+        return repair::of_ids(context, Repair::RetryNow, &ids, &Selection::default()).await;
     }
 
     let mut filter = filter::resolve(context, &args.filter).await?;

@@ -46,7 +46,7 @@ pub(super) struct Selection {
     /// The number of pending rows that haven't failed, by their stored event name.
     untried: BTreeMap<String, u64>,
     /// Why the command would refuse the other ids.
-    refusals: Vec<String>,
+    refusals: BTreeMap<RowId, OperateError>,
 }
 
 /// A set of row ids, as a bitmap without its empty words. A million consecutive ids take half a megabyte.
@@ -183,7 +183,7 @@ pub(super) async fn of_ids(context: &Context<'_>, ids: &[RowId], allows: Rule) -
             Err(OperateError::Store(error)) if error.kind() != StoreErrorKind::UnreadableRow => {
                 return Err(error.into());
             }
-            Err(refusal) => selection.refusals.push(refusal.to_string()),
+            Err(refusal) => drop(selection.refusals.insert(id, refusal)),
         }
     }
     selection.tally(&rows);
@@ -211,6 +211,20 @@ impl Selection {
         self.calls.lines().iter().for_each(|line| context.console.print_error(line));
         let refusal = "nothing was changed, because an effect could repeat; check each row that calls again, then add --call-again";
         (may_call_again || !self.calls.calls_again()).ok_or_else(|| Failure::refused(refusal))
+    }
+
+    /// Returns why the check has refused a row. That stands even if the row has changed since, because its calls weren't listed.
+    pub(super) fn refusal(&self, id: RowId) -> Option<OperateError> {
+        match *self.refusals.get(&id)? {
+            OperateError::State { status, problem, .. } => Some(OperateError::State { id, status, problem }),
+            OperateError::NotFound(_) => Some(OperateError::NotFound(id)),
+            // A store can repair a row that this version can't read.
+            _ => None,
+        }
+    }
+
+    fn refusal_lines(&self) -> Vec<String> {
+        self.refusals.values().map(ToString::to_string).collect()
     }
 
     fn is_listed(&self) -> bool {
@@ -251,7 +265,7 @@ impl Selection {
         if self.refusals.is_empty() {
             Ok(Exit::Success)
         } else {
-            Err(Failure::refused(self.refusals.join("\n")))
+            Err(Failure::refused(self.refusal_lines().join("\n")))
         }
     }
 
@@ -263,11 +277,11 @@ impl Selection {
     /// Shows the rows and asks for confirmation. Fails if there are none.
     pub(super) async fn confirm(&self, context: &mut Context<'_>, action: &str) -> Result<(), Failure> {
         if self.rows.is_empty() {
-            return Err(Failure::refused(self.refusals.join("\n")));
+            return Err(Failure::refused(self.refusal_lines().join("\n")));
         }
         let these = if self.is_listed() { "These rows".to_owned() } else { count(self.total, "row") };
         let mut lines = vec![format!("{these} in {} will be {action}:", context.target.url), self.table()];
-        lines.extend(self.refusals.iter().cloned());
+        lines.extend(self.refusal_lines());
 
         let control = context.target.store.control(None).await?;
         let is_handled =

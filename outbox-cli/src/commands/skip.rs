@@ -57,7 +57,7 @@ pub(super) async fn run(context: &mut Context<'_>, args: &Skip) -> Result<Exit, 
     if !args.yes {
         selected.confirm(context, ACTION).await?;
     }
-    repair::of_ids(context, skip, &ids).await
+    repair::of_ids(context, skip, &ids, &selected).await
 }
 
 /// Selects the rows that match the filters. Skipping a row of the outbox ends it for all its handlers, so a filter for one handler

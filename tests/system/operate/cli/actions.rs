@@ -8,15 +8,16 @@ use outbox_core::{
 use outbox_tests::{
     command::{command, finish, outbox},
     conformance::{claim, mark},
-    database::TestDatabase,
+    database::{TestDatabase, connect},
     events::{placed, placed_many},
     for_each_database,
     running::run_program,
     subject::{Sql, Subject},
 };
+use sea_orm::ConnectionTrait;
 use serde_json::json;
 use std::{
-    io::{Cursor, Write},
+    io::{BufReader, Read, Write},
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -24,6 +25,7 @@ use std::{
 for_each_database! {
     only_rows_with_an_expired_lease_are_released,
     skip_needs_a_confirmation,
+    a_row_that_was_refused_at_the_prompt_stays_as_it_is on [sqlite], // The database makes no difference.
     at_a_terminal_only_yes_confirms,
     retry_now_ends_a_backoff,
     purge_shows_what_it_deletes_and_needs_a_confirmation,
@@ -91,9 +93,13 @@ impl Write for Captured {
     }
 }
 
-async fn at_a_terminal(database: &TestDatabase, arguments: &[&str], answer: &'static str) -> (Exit, String) {
+async fn at_a_terminal(
+    database: &TestDatabase,
+    arguments: &[&str],
+    answer: impl Read + Send + 'static,
+) -> (Exit, String) {
     let (out, err) = (Captured::default(), Captured::default());
-    let input = Box::new(Cursor::new(answer));
+    let input = Box::new(BufReader::new(answer));
     let mut console = Console::new(input, Box::new(out), Box::new(err.clone()), true);
     let arguments = [&["outbox", "--database-url", &*database.url], arguments].concat();
     let exit = outbox_cli::run(arguments, &mut console).await;
@@ -105,14 +111,43 @@ async fn at_a_terminal_only_yes_confirms(database: &TestDatabase) {
     let subject = Sql::new(database);
     let id = dead_order(&subject, ErrorClass::Terminal).await;
     for answer in ["", "y\n", "no\n", "YES\n"] {
-        let (exit, printed) = at_a_terminal(database, &["skip", &id, "--by", "ann"], answer).await;
+        let (exit, printed) = at_a_terminal(database, &["skip", &id, "--by", "ann"], answer.as_bytes()).await;
         assert_eq!(exit, Exit::Refused, "{answer:?}: {printed}");
         assert!(printed.contains("no such shop") && printed.contains("Type yes to continue: "), "{printed}");
     }
     assert_eq!(database.count("outbox WHERE resolved_at IS NULL").await, 1);
-    let (exit, printed) = at_a_terminal(database, &["skip", &id, "--by", "ann"], "yes\n").await;
+    let (exit, printed) = at_a_terminal(database, &["skip", &id, "--by", "ann"], "yes\n".as_bytes()).await;
     assert_eq!(exit, Exit::Success, "{printed}");
     assert_eq!(database.count("outbox WHERE resolved_at IS NULL").await, 0);
+}
+
+/// An operator's "yes", before which the claimed rows of the database at this URL become uncertain dead letters.
+struct SlowYes(String);
+
+impl Read for SlowYes {
+    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
+        let end = "UPDATE outbox SET status = 'dead', error_class = 'uncertain', finished_at = created_at, lease_token = NULL,
+            lease_expires_at = NULL WHERE status = 'claimed'";
+        let url = self.0.clone();
+        let change = async move { connect(&url, 1).await.execute_unprepared(end).await.unwrap() };
+        std::thread::spawn(|| tokio::runtime::Runtime::new().unwrap().block_on(change)).join().unwrap();
+        "yes\n".as_bytes().read(buffer)
+    }
+}
+
+/// The calls of such a row weren't listed.
+async fn a_row_that_was_refused_at_the_prompt_stays_as_it_is(database: &TestDatabase) {
+    let subject = Sql::new(database);
+    for command in ["skip", "process-again"] {
+        let dead = dead_order(&subject, ErrorClass::Terminal).await;
+        let running = subject.append(&[placed(1)]).await[0].to_string();
+        claim(&subject, 1, None).await;
+        let arguments = [command, &running, &dead, "--by", "ann"];
+        let (exit, printed) = at_a_terminal(database, &arguments, SlowYes(database.url.clone())).await;
+        let open = |id| format!("outbox WHERE id = {id} AND status = 'dead' AND resolved_at IS NULL");
+        let counts = [database.count(&open(&running)).await, database.count(&open(&dead)).await];
+        assert_eq!((exit, counts), (Exit::Refused, [1, 0]), "{command}: {printed}");
+    }
 }
 
 async fn retry_now_ends_a_backoff(database: &TestDatabase) {
