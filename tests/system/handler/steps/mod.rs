@@ -12,3 +12,6 @@ mod unfinished;
 
 /// Steps whose provider can't be asked.
 mod without_ask;
+
+/// The manual's advice, with two replicas and concurrent requests.
+mod replicas;
