@@ -5,7 +5,7 @@ use crate::{
     text::{number, span},
 };
 use chrono::{DateTime, TimeDelta, Utc};
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::{fmt::Write, time::Duration};
 
 /// The width and height of the SVG view box, which the browser stretches.
@@ -53,7 +53,7 @@ pub(crate) struct Chart {
 
 impl Chart {
     /// Renders the chart, with the shortest time axis that covers `first` to `now`.
-    pub(crate) fn show(&self, first: DateTime<Utc>, now: DateTime<Utc>) -> Markup {
+    pub(crate) fn show(&self, first: DateTime<Utc>, now: DateTime<Utc>) -> Html {
         let minutes =
             WINDOWS.into_iter().find(|minutes| now - first <= TimeDelta::minutes(*minutes)).unwrap_or(60);
         let lines = || self.lines.iter().filter(|line| !line.values.is_empty());

@@ -7,7 +7,7 @@ use crate::{
     text::counted,
 };
 use chrono::{DateTime, Utc};
-use maud::{Markup, html};
+use maud::{Html, html};
 use outbox_core::{
     ErrorClass, Status,
     operate::{ListFilter, ListedRow, Signals, StateFilter},
@@ -76,7 +76,7 @@ fn list_of(row: &ListedRow, now: DateTime<Utc>) -> &'static State {
 }
 
 /// Renders a breadcrumb link to the event list that contains the row.
-pub(crate) fn breadcrumb(row: &ListedRow, now: DateTime<Utc>, base: &str) -> Markup {
+pub(crate) fn breadcrumb(row: &ListedRow, now: DateTime<Utc>, base: &str) -> Html {
     let state = list_of(row, now);
     let title = if state.name == "all" { "All events" } else { state.title };
     let path = format!("{base}events");

@@ -13,7 +13,7 @@ use crate::{
     text::at_least,
 };
 use chrono::{DateTime, SecondsFormat, Utc};
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 use outbox_core::{operate::EventSignals, spi::visible};
 
 /// The entries of the navigation.
@@ -56,7 +56,7 @@ impl<'a> Page<'a> {
         Self { is_live: false, ..Self::live(title, tab) }
     }
 
-    pub(crate) fn show(&self, cx: &Context, main: &Markup) -> Markup {
+    pub(crate) fn show(&self, cx: &Context, main: &Html) -> Html {
         let preferences = cx.preferences;
         let poll = (!self.is_live).then(|| format!("{}settings", cx.base));
         let opened = self.opened.map(|at| at.to_rfc3339_opts(SecondsFormat::Micros, true));
@@ -93,7 +93,7 @@ impl<'a> Page<'a> {
 /// Escapes control characters in the page's text, including bidirectional ones, which could reverse or hide text.
 /// Attributes keep them, so forms send back the stored values. Text and attributes are already HTML-escaped, so each
 /// `<` begins a tag and each `>` ends one.
-fn with_visible_texts(mut page: Markup) -> Markup {
+fn with_visible_texts(mut page: Html) -> Html {
     let mut shown = String::with_capacity(page.0.len());
     for part in page.0.split_inclusive('>') {
         let (text, tag) = part.split_at(part.find('<').unwrap_or(part.len()));
@@ -104,7 +104,7 @@ fn with_visible_texts(mut page: Markup) -> Markup {
     page
 }
 
-fn header(cx: &Context, page: &Page<'_>) -> Markup {
+fn header(cx: &Context, page: &Page<'_>) -> Html {
     html! {
         header {
             a.brand href=(cx.base) { (icon(BOX)) " Outbox" }
@@ -134,7 +134,7 @@ fn header(cx: &Context, page: &Page<'_>) -> Markup {
 }
 
 /// Renders the badge of a navigation tab: the number of dead letters or of blocked keys.
-fn badge(cx: &Context, tab: Tab) -> Markup {
+fn badge(cx: &Context, tab: Tab) -> Html {
     let signals = cx.cached.snapshot.as_ref().map(|snapshot| &snapshot.signals);
     let (id, class, n, is_complete) = match (tab, signals) {
         (Tab::Events, Some(signals)) => {
@@ -152,7 +152,7 @@ fn badge(cx: &Context, tab: Tab) -> Markup {
     }
 }
 
-fn status(cx: &Context, page: &Page<'_>) -> Markup {
+fn status(cx: &Context, page: &Page<'_>) -> Html {
     html! {
         span #status data-live {
             @if cx.cached.failure.is_some() { span.dot {} "No data" }
@@ -164,7 +164,7 @@ fn status(cx: &Context, page: &Page<'_>) -> Markup {
 }
 
 /// Renders the links that switch between the service's own events and received events.
-fn tables(cx: &Context) -> Markup {
+fn tables(cx: &Context) -> Html {
     let shared = &cx.shared;
     let (own, received) = if shared.is_received {
         (format!("{}../", cx.base), cx.base.to_owned())
@@ -182,7 +182,7 @@ fn tables(cx: &Context) -> Markup {
 }
 
 /// Renders a banner with the time of the shown data if the cached outbox status couldn't be refreshed.
-fn notice(cx: &Context) -> Markup {
+fn notice(cx: &Context) -> Html {
     html! {
         div #notice role="alert" data-live {
             @if let Some(failure) = &cx.cached.failure {
@@ -199,7 +199,7 @@ fn notice(cx: &Context) -> Markup {
 }
 
 /// Renders a button that switches between UTC and local time.
-fn time_switch(cx: &Context, text: &str) -> Markup {
+fn time_switch(cx: &Context, text: &str) -> Html {
     let next = if cx.preferences.is_local { "utc" } else { "local" };
     let back = cx.address.as_deref().unwrap_or("./events");
     html! {
@@ -210,7 +210,7 @@ fn time_switch(cx: &Context, text: &str) -> Markup {
     }
 }
 
-fn footer(cx: &Context) -> Markup {
+fn footer(cx: &Context) -> Html {
     let database = cx.shared.settings.database.as_deref();
     html! {
         footer {
@@ -227,7 +227,7 @@ fn footer(cx: &Context) -> Markup {
 }
 
 /// Renders the error page for a failed request.
-pub(crate) fn failed(cx: &Context, failure: &Failure) -> Markup {
+pub(crate) fn failed(cx: &Context, failure: &Failure) -> Html {
     // The script opens the page again when the database is back.
     let is_opened_again = failure.is_outage() && cx.address.is_some();
     let main = html! {

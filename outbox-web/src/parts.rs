@@ -7,7 +7,7 @@ use crate::{
     text::{number, span},
 };
 use chrono::{DateTime, SecondsFormat, Utc};
-use maud::{Markup, html};
+use maud::{Html, html};
 use outbox_core::{
     ErrorClass, MessageId, Status,
     operate::{BlockCause, ListedRow, PauseEntry},
@@ -16,7 +16,7 @@ use outbox_core::{
 
 /// Renders a time of day, with the date if it is 20 hours or more from `now`. The browser script can convert it to
 /// local time.
-pub(crate) fn clock(at: DateTime<Utc>, now: DateTime<Utc>) -> Markup {
+pub(crate) fn clock(at: DateTime<Utc>, now: DateTime<Utc>) -> Html {
     let has_date = (now - at).num_hours().abs() >= 20;
     let text = at.format(if has_date { "%Y-%m-%d %H:%M:%S" } else { "%H:%M:%S" }).to_string();
     html! {
@@ -25,7 +25,7 @@ pub(crate) fn clock(at: DateTime<Utc>, now: DateTime<Utc>) -> Markup {
 }
 
 /// Renders a full date and time.
-pub(crate) fn date(at: DateTime<Utc>) -> Markup {
+pub(crate) fn date(at: DateTime<Utc>) -> Html {
     html! {
         time datetime=(at.to_rfc3339_opts(SecondsFormat::Secs, true)) data-date { (at.format("%Y-%m-%d %H:%M:%S").to_string()) }
     }
@@ -48,17 +48,17 @@ pub(crate) fn paused_by(entry: &PauseEntry, now: DateTime<Utc>) -> String {
 }
 
 /// Renders a relative time, with the absolute time below it.
-pub(crate) fn when(at: DateTime<Utc>, now: DateTime<Utc>) -> Markup {
+pub(crate) fn when(at: DateTime<Utc>, now: DateTime<Utc>) -> Html {
     html! { span.nowrap { (ago(at, now)) } " " span.second { (clock(at, now)) } }
 }
 
 /// Renders the name of an event, with its version in grey.
-pub(crate) fn event_name(event_type: &str, version: impl std::fmt::Display) -> Markup {
+pub(crate) fn event_name(event_type: &str, version: impl std::fmt::Display) -> Html {
     html! { span.event { (event_type) " " span.version { "v" (version.to_string()) } } }
 }
 
 /// Renders the handler's name as a second line if the row is a delivery, and otherwise nothing.
-pub(crate) fn recipient(row: &ListedRow) -> Markup {
+pub(crate) fn recipient(row: &ListedRow) -> Html {
     html! { @if let Some(handler) = &row.handler { span.second { "for " (handler) } } }
 }
 
@@ -84,14 +84,14 @@ impl Tone {
     }
 }
 
-pub(crate) fn badge(tone: Tone, path: Option<&'static str>, text: &str) -> Markup {
+pub(crate) fn badge(tone: Tone, path: Option<&'static str>, text: &str) -> Html {
     html! {
         span class={ "badge " (tone.class()) } { @if let Some(path) = path { (icon(path)) " " } (text) }
     }
 }
 
 /// Renders a stored error class as a badge.
-pub(crate) fn class(class: &str) -> Markup {
+pub(crate) fn class(class: &str) -> Html {
     let is_unsure = [ErrorClass::Uncertain, ErrorClass::Unavailable, ErrorClass::Paused, ErrorClass::Skipped]
         .iter()
         .any(|other| other.as_str() == class);
@@ -99,7 +99,7 @@ pub(crate) fn class(class: &str) -> Markup {
 }
 
 /// Renders the state of a row as a badge.
-pub(crate) fn state(row: &ListedRow, now: DateTime<Utc>) -> Markup {
+pub(crate) fn state(row: &ListedRow, now: DateTime<Utc>) -> Html {
     let is_expired = row.lease_expires_at.is_some_and(|at| at <= now);
     let (tone, path, text) = match row.known_status() {
         Some(Status::Dead) if row.resolved_at.is_some() => resolution(row),
@@ -123,7 +123,7 @@ pub(crate) fn state(row: &ListedRow, now: DateTime<Utc>) -> Markup {
 }
 
 /// Renders the state of a row like [`state`], and also shows a pause that no relay has written into the row.
-pub(crate) fn current_state(row: &ListedRow, snapshot: &Snapshot) -> Markup {
+pub(crate) fn current_state(row: &ListedRow, snapshot: &Snapshot) -> Html {
     match snapshot.pause_of(row) {
         Some(_) => badge(Tone::Warning, Some(PAUSE), "Paused"),
         None => state(row, snapshot.now()),
@@ -146,7 +146,7 @@ fn resolution(row: &ListedRow) -> (Tone, &'static str, &'static str) {
 }
 
 /// Renders the cause of a blocked key as a badge.
-pub(crate) fn cause(cause: BlockCause) -> Markup {
+pub(crate) fn cause(cause: BlockCause) -> Html {
     match cause {
         BlockCause::Dead => badge(Tone::Bad, Some(ALERT), "dead letter"),
         BlockCause::Replaying => badge(Tone::Waiting, Some(CLOCK), "being replayed"),
@@ -157,7 +157,7 @@ pub(crate) fn cause(cause: BlockCause) -> Markup {
 }
 
 /// Renders a command with a button that copies it.
-pub(crate) fn command(text: &str) -> Markup {
+pub(crate) fn command(text: &str) -> Html {
     html! {
         div.command {
             code tabindex="0" { (text) }
@@ -167,7 +167,7 @@ pub(crate) fn command(text: &str) -> Markup {
 }
 
 /// Shows commands as code: what is in backticks, or the whole text if it is a single command.
-pub(crate) fn with_code(text: &str) -> Markup {
+pub(crate) fn with_code(text: &str) -> Html {
     // Commands start with `outbox` or are SQL.
     let is_command = text.starts_with("outbox ") || text.starts_with(|c: char| c.is_ascii_uppercase());
     html! {
@@ -196,7 +196,7 @@ pub(crate) fn first_rows<'a, T>(cx: &Context, rows: &'a [T]) -> &'a [T] {
 }
 
 /// Renders the "Show all" link below a truncated table. `id` is the HTML id of the table's section.
-pub(crate) fn show_all(cx: &Context, rows: usize, page: &str, id: &str) -> Markup {
+pub(crate) fn show_all(cx: &Context, rows: usize, page: &str, id: &str) -> Html {
     let separator = if page.contains('?') { "&" } else { "?" };
     html! {
         @if rows > FIRST_ROWS && !shows_all(cx) {
@@ -206,7 +206,7 @@ pub(crate) fn show_all(cx: &Context, rows: usize, page: &str, id: &str) -> Marku
 }
 
 /// Renders hidden form fields.
-pub(crate) fn hidden<'a>(pairs: impl IntoIterator<Item = (&'a str, &'a str)>) -> Markup {
+pub(crate) fn hidden<'a>(pairs: impl IntoIterator<Item = (&'a str, &'a str)>) -> Html {
     html! {
         @for (name, value) in pairs { input type="hidden" name=(name) value=(value); }
     }
@@ -216,12 +216,12 @@ pub(crate) fn hidden<'a>(pairs: impl IntoIterator<Item = (&'a str, &'a str)>) ->
 pub(crate) const SUBMISSION_FIELD: &str = "submission";
 
 /// Renders the hidden field that makes the form of an action run only once.
-pub(crate) fn submission() -> Markup {
+pub(crate) fn submission() -> Html {
     hidden([(SUBMISSION_FIELD, &*MessageId::new().to_string())])
 }
 
 /// Renders the input for an action's reason, with `problem` as its validation error.
-pub(crate) fn reason_field(value: &str, is_required: bool, problem: Option<&str>) -> Markup {
+pub(crate) fn reason_field(value: &str, is_required: bool, problem: Option<&str>) -> Html {
     html! {
         label for="reason" {
             "Reason " span.muted { @if is_required { "(kept with the events)" } @else { "(optional, kept with the event)" } }

@@ -1,7 +1,7 @@
 //! Continues a listing for a few seconds, and reports how far it got if that wasn't enough.
 
 use crate::{context::Context, failure::Failure, parts::date, text::plural};
-use maud::{Markup, html};
+use maud::{Html, html};
 use outbox_core::{
     RowId,
     operate::{ListPage, ListRequest, ListedRow},
@@ -48,7 +48,7 @@ pub(crate) async fn run(
 impl SearchResult {
     /// Renders how a list of the newest rows goes on, or nothing if it is complete. `link` returns the URL of the page after a
     /// cursor.
-    pub(crate) async fn rest(&self, cx: &Context, link: impl FnOnce(&str) -> String) -> Markup {
+    pub(crate) async fn rest(&self, cx: &Context, link: impl FnOnce(&str) -> String) -> Html {
         let Some(next) = self.page.next else { return html! {} };
         let href = link(&next.to_string());
         let Some(last) = self.stopped_at else { return html! { a href=(href) { "Older events" } } };

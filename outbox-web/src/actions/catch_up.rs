@@ -23,7 +23,7 @@ use axum::{
     response::{IntoResponse, Redirect, Response},
 };
 use chrono::{DateTime, SecondsFormat, SubsecRound, Utc};
-use maud::{Markup, html};
+use maud::{Html, html};
 use outbox_core::{
     OutboxTools,
     operate::{CatchUp, CatchUpReport, HeaderFilter, OperateError},
@@ -191,7 +191,7 @@ async fn confirmation_page(
 }
 
 /// Renders the fields that select the events. Their button comes first in the form, so the Enter key only counts.
-fn selection(snapshot: &Snapshot, shown: &Params) -> Markup {
+fn selection(snapshot: &Snapshot, shown: &Params) -> Html {
     let handlers = &snapshot.signals.handlers;
     let chosen = shown.get("handler");
     let value = |name| shown.get(name).unwrap_or_default();

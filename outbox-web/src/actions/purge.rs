@@ -20,7 +20,7 @@ use axum::{
     http::StatusCode,
     response::{IntoResponse, Redirect, Response},
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use outbox_core::{
     operate::{Purge, PurgeTarget},
     spi::{PurgeStop, SPAN_HINT, parse_span, purge_in_batches},
@@ -128,7 +128,7 @@ async fn page(cx: &Context, age: &str, problem: Option<PurgeProblem<'_>>) -> Res
     Ok((status, Page::fixed("Purge", Tab::Other).show(cx, &main)).into_response())
 }
 
-fn target_card((name, noun, n): (&str, &str, u64), is_mistyped: bool) -> Markup {
+fn target_card((name, noun, n): (&str, &str, u64), is_mistyped: bool) -> Html {
     let typed = format!("typed-{name}");
     html! {
         section.card.text {

@@ -22,7 +22,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use chrono::{DateTime, Utc};
-use maud::{Markup, html};
+use maud::{Html, html};
 use outbox_core::{
     ErrorClass,
     operate::{ListFilter, ListedRow, StateFilter},
@@ -100,7 +100,7 @@ pub(super) async fn check(cx: &Context, problem: Option<&str>) -> Result<Respons
     Ok((status, Page::fixed(&title, Tab::Events).show(cx, &main)).into_response())
 }
 
-fn facts(cx: &Context, filter: &Filter, rows: &[ListedRow], now: DateTime<Utc>) -> Result<Markup, Failure> {
+fn facts(cx: &Context, filter: &Filter, rows: &[ListedRow], now: DateTime<Utc>) -> Result<Html, Failure> {
     let died = || rows.iter().filter_map(|row| row.finished_at);
     let classes = rows.iter().filter_map(|row| Some((row.error_class.as_deref()?, row.displayed_error())));
     let classes: BTreeMap<_, _> = classes.collect();
@@ -155,7 +155,7 @@ pub(super) async fn step(cx: &Arc<Context>, fields: &Params) -> Result<Response,
 
 /// Renders the results of a bulk replay, with links to the replays. `gone_by` says who has replayed or
 /// skipped dead letters first, such as `5 replayed by ann`.
-fn results(cx: &Context, fields: &Params, progress: &StepProgress, gone_by: &[String]) -> Markup {
+fn results(cx: &Context, fields: &Params, progress: &StepProgress, gone_by: &[String]) -> Html {
     let StepProgress { done, refusals, .. } = progress;
     let gone = progress.gone();
     let has_no_relay = cx.snapshot().is_ok_and(|snapshot| snapshot.signals.relays.is_empty());

@@ -10,7 +10,7 @@ use axum::{
     http::StatusCode,
     response::{IntoResponse, Redirect, Response},
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use outbox_core::{MessageId, RowId, spi::code_parts};
 use serde::{Deserialize, Serialize};
 
@@ -93,7 +93,7 @@ impl ResultNote {
         Self { text, is_problem: true }
     }
 
-    pub(super) fn show(&self) -> Markup {
+    pub(super) fn show(&self) -> Html {
         html! {
             p.problem[self.is_problem] {
                 @for (part, is_code) in code_parts(&self.text) { @if is_code { code { (part) } } @else { (part) } }
@@ -103,7 +103,7 @@ impl ResultNote {
 }
 
 impl ActionResult {
-    pub(super) fn page(&self, cx: &Context) -> Markup {
+    pub(super) fn page(&self, cx: &Context) -> Html {
         let event = |id: i64| html! { a.id href={ "events/" (RowId(id)) } { (RowId(id)) } };
         let main = html! {
             h1 { (self.title) }

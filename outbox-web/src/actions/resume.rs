@@ -17,10 +17,10 @@ use axum::{
     http::StatusCode,
     response::{IntoResponse, Redirect, Response},
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use outbox_core::operate::PauseEntry;
 
-pub(crate) async fn check(Extension(cx): Cx) -> Result<Markup, Failure> {
+pub(crate) async fn check(Extension(cx): Cx) -> Result<Html, Failure> {
     cx.require(Permission::Act)?;
     let entry = current(&cx, &target(&cx.params)?.0).await?;
     confirmation_page(&cx, &cx.params, entry.as_ref(), false)
@@ -54,7 +54,7 @@ fn confirmation_page(
     fields: &Params,
     entry: Option<&PauseEntry>,
     is_replaced: bool,
-) -> Result<Markup, Failure> {
+) -> Result<Html, Failure> {
     let (pause, (name, value)) = target(fields)?;
     let now = cx.snapshot()?.now();
     let title = format!("Resume {pause}?");

@@ -18,7 +18,7 @@ use axum::{
     response::{IntoResponse, Redirect, Response},
 };
 use chrono::{DateTime, Utc};
-use maud::{Markup, html};
+use maud::{Html, html};
 use outbox_core::{
     RowId,
     operate::{HandlerState, ListedRow, RowDetails},
@@ -39,7 +39,7 @@ pub(super) struct Confirmation<'a> {
     /// Whether the reason field is required; `None` if the form has no such field.
     pub(super) reason: Option<bool>,
     /// Additional details, shown above the list of events.
-    pub(super) facts: Markup,
+    pub(super) facts: Html,
 }
 
 /// Parses the filter of an action on all matches. Rejects empty values, for example in the link of an alert, because
@@ -104,7 +104,7 @@ pub(super) fn check(
 }
 
 /// Renders what an action does with the calls that mustn't repeat. `has_more` means that not all events were examined.
-pub(super) fn calls_card(lines: &[String], has_more: bool) -> Markup {
+pub(super) fn calls_card(lines: &[String], has_more: bool) -> Html {
     html! { @if !lines.is_empty() { section.card.text #calls {
         h2 { "Calls that mustn’t repeat" }
         @for line in lines { p { (line) "." } }
@@ -112,7 +112,7 @@ pub(super) fn calls_card(lines: &[String], has_more: bool) -> Markup {
     } } }
 }
 
-fn row(row: &ListedRow, now: DateTime<Utc>) -> Markup {
+fn row(row: &ListedRow, now: DateTime<Utc>) -> Html {
     html! {
         tr {
             td { a.id href={ "events/" (row.id) } { (row.id) } span.second { (event_name(&row.event_type, row.event_version)) } (recipient(row)) }
@@ -123,7 +123,7 @@ fn row(row: &ListedRow, now: DateTime<Utc>) -> Markup {
 }
 
 /// Renders which handlers a replay will run, and which have already succeeded.
-pub(super) fn handlers(cx: &Context, events: &[ListedRow]) -> Result<Markup, Failure> {
+pub(super) fn handlers(cx: &Context, events: &[ListedRow]) -> Result<Html, Failure> {
     let relays = &cx.snapshot()?.signals.relays;
     let mut run = BTreeSet::new();
     let mut done = BTreeSet::new();

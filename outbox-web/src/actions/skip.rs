@@ -15,7 +15,7 @@ use crate::{
 };
 use axum::{Extension, Form, response::Response};
 use chrono::{DateTime, Utc};
-use maud::{Markup, html};
+use maud::{Html, html};
 use outbox_core::{RowId, operate::ListFilter, spi::CallAction};
 use std::collections::BTreeSet;
 
@@ -106,7 +106,7 @@ pub(crate) async fn run(Extension(cx): Cx, Form(fields): Fields) -> Result<Respo
     RepairKind::Skip.of_selected(&cx, ids, reason).await
 }
 
-fn confirmation(events: usize, facts: Markup) -> Confirmation<'static> {
+fn confirmation(events: usize, facts: Html) -> Confirmation<'static> {
     let note = match events {
         1 => "It will never be delivered. Later events of its key continue.",
         _ => "They will never be delivered. Later events of their keys continue.",

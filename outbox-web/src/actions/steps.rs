@@ -19,7 +19,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use chrono::{DateTime, Utc};
-use maud::{Markup, html};
+use maud::{Html, html};
 use outbox_core::{
     RowId, StoreError,
     operate::{ListFilter, Matches, StateFilter},
@@ -200,7 +200,7 @@ impl StepProgress {
     }
 
     /// Renders the progress bar, the form for the next step, and `results`.
-    pub(super) fn page(&self, cx: &Context, fields: &Params, results: &Markup) -> Response {
+    pub(super) fn page(&self, cx: &Context, fields: &Params, results: &Html) -> Response {
         let handled = self.done + self.refused;
         let total = self.total.max(handled);
         let title = self.title(total);
@@ -241,7 +241,7 @@ impl StepProgress {
     }
 
     /// Renders the first refusals, if there are any.
-    pub(super) fn refusals_card(&self) -> Markup {
+    pub(super) fn refusals_card(&self) -> Html {
         html! {
             @if !self.refusals.is_empty() {
                 section.card.text { h2 { "First refusals" } @for refusal in &self.refusals { p { (refusal) } } }

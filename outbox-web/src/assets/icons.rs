@@ -1,6 +1,6 @@
 //! Icons, as SVG paths in a 16 × 16 view box.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 pub(crate) const BOX: &str = "M8 1.5 14 5v6l-6 3.5L2 11V5zM2 5l6 3.5L14 5M8 8.5v6";
 pub(crate) const ALERT: &str = "M8 1.5a6.5 6.5 0 1 0 0 13a6.5 6.5 0 0 0 0-13zM8 4.8v3.7M8 11.1v.1";
@@ -14,7 +14,7 @@ pub(crate) const CROSS: &str = "M4 4l8 8M12 4l-8 8";
 pub(crate) const EYE: &str =
     "M1.5 8S4 3.5 8 3.5 14.5 8 14.5 8 12 12.5 8 12.5 1.5 8 1.5 8zM8 6a2 2 0 1 0 0 4a2 2 0 0 0 0-4z";
 
-pub(crate) fn icon(path: &'static str) -> Markup {
+pub(crate) fn icon(path: &'static str) -> Html {
     html! {
         svg.icon viewBox="0 0 16 16" aria-hidden="true" { path d=(path) {} }
     }

@@ -1,10 +1,10 @@
 //! The unfinished runs of backfills, each with its progress and what it waits for.
 
 use crate::{parts::when, shared::Snapshot, text::number};
-use maud::{Markup, html};
+use maud::{Html, html};
 use outbox_core::operate::BackfillRun;
 
-pub(super) fn table(snapshot: &Snapshot) -> Markup {
+pub(super) fn table(snapshot: &Snapshot) -> Html {
     let runs = &snapshot.signals.backfills;
     html! {
         @if !runs.is_empty() {
@@ -22,7 +22,7 @@ pub(super) fn table(snapshot: &Snapshot) -> Markup {
     }
 }
 
-fn row(snapshot: &Snapshot, run: &BackfillRun) -> Markup {
+fn row(snapshot: &Snapshot, run: &BackfillRun) -> Html {
     html! {
         tr {
             th scope="row" { code { (run.name) } }

@@ -8,7 +8,7 @@ use crate::{
     shared::Snapshot,
     text::{at_least, number},
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use outbox_core::{
     operate::EventSignals,
     spi::{DeadGroup, DeadGroups},
@@ -20,7 +20,7 @@ const MAX_CAUSES: usize = 20;
 /// The time after which no further dead letters are read.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(super) async fn card(cx: &Context, snapshot: &Snapshot, filter: &Filter) -> Result<Markup, Failure> {
+pub(super) async fn card(cx: &Context, snapshot: &Snapshot, filter: &Filter) -> Result<Html, Failure> {
     let list = filter.list.clone();
     let handlers = snapshot.signals.handlers.clone();
     let found = cx.shared.query(|store| async move {
@@ -29,7 +29,7 @@ pub(super) async fn card(cx: &Context, snapshot: &Snapshot, filter: &Filter) -> 
         DeadGroups::find(&*store, &list, &handlers, continues).await
     });
     let found = found.await?;
-    let row = |handler: Option<&str>, error: Markup, conditions: &[(&str, &str)], count: Option<u64>| {
+    let row = |handler: Option<&str>, error: Html, conditions: &[(&str, &str)], count: Option<u64>| {
         let conditions = [&[("handler", handler.unwrap_or_default())], conditions].concat();
         html! {
             tr {
@@ -71,7 +71,7 @@ pub(super) async fn card(cx: &Context, snapshot: &Snapshot, filter: &Filter) -> 
 
 /// Renders a row for each other handler for which listed events are uncertain. The number has no link, because that handler can
 /// have further dead letters.
-fn uncertain_elsewhere(snapshot: &Snapshot, filter: &Filter, found: &DeadGroups) -> Markup {
+fn uncertain_elsewhere(snapshot: &Snapshot, filter: &Filter, found: &DeadGroups) -> Html {
     html! { @for (id, count) in &found.uncertain_elsewhere {
         @let conditions = [("handler", &**id), ("class", "uncertain"), ("error", ""), ("cause", "")];
         tr {

@@ -12,13 +12,13 @@ use crate::{
     text::{number, plural},
 };
 use axum::Extension;
-use maud::{Markup, html};
+use maud::{Html, html};
 use outbox_core::doctor::{Diagnosis, DoctorOptions, Finding, Severity, Subject};
 
 /// The most findings that the page shows without grouping them by kind.
 const MAX_UNGROUPED_FINDINGS: usize = 5;
 
-pub(crate) async fn show(Extension(cx): Cx) -> Result<Markup, Failure> {
+pub(crate) async fn show(Extension(cx): Cx) -> Result<Html, Failure> {
     let diagnosis =
         cx.shared.query(|store| async move { store.examine(&DoctorOptions::default()).await }).await?;
     let n = diagnosis.findings.len() as u64;
@@ -46,7 +46,7 @@ pub(crate) async fn show(Extension(cx): Cx) -> Result<Markup, Failure> {
 
 /// Renders the worst of a group of diagnosed problems, and counts the rest. In a group of handler outages, up to three
 /// are shown, because each has its own cause.
-fn group(cx: &Context, findings: &[&Finding]) -> Markup {
+fn group(cx: &Context, findings: &[&Finding]) -> Html {
     let most = if findings.iter().any(|found| found.code == "handler-failing") { 3 } else { 1 };
     let (shown, rest) = findings.split_at(findings.len().min(most));
     html! {
@@ -57,7 +57,7 @@ fn group(cx: &Context, findings: &[&Finding]) -> Markup {
     }
 }
 
-fn finding(cx: &Context, finding: &Finding) -> Markup {
+fn finding(cx: &Context, finding: &Finding) -> Html {
     let tone = if finding.severity == Severity::Error { "bad" } else { "warning" };
     html! {
         div.finding {
@@ -94,7 +94,7 @@ fn button(cx: &Context, finding: &Finding) -> Option<(String, String)> {
     Some((label.to_owned(), href))
 }
 
-fn checks(diagnosis: &Diagnosis) -> Markup {
+fn checks(diagnosis: &Diagnosis) -> Html {
     html! {
         section.card.text {
             h2 { "Checked" }

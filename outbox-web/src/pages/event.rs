@@ -16,7 +16,7 @@ use crate::{
 };
 use axum::{Extension, extract::Path};
 use chrono::{DateTime, Utc};
-use maud::{Markup, html};
+use maud::{Html, html};
 use outbox_core::{
     RowId, Status,
     operate::{Effect, HandlerHistory, ListedRow, RowDetails},
@@ -27,7 +27,7 @@ use std::borrow::Cow;
 /// The most bytes of a payload that the page shows. The download has the whole payload.
 const MAX_PAYLOAD_BYTES: usize = 64 * 1_024;
 
-pub(crate) async fn show(Extension(cx): Cx, Path(id): Path<String>) -> Result<Markup, Failure> {
+pub(crate) async fn show(Extension(cx): Cx, Path(id): Path<String>) -> Result<Html, Failure> {
     let snapshot = cx.snapshot()?;
     let id = id.parse().map(RowId).map_err(|_| Failure::not_found())?;
     let with_payload = cx.params.get("show") == Some("payload");
@@ -80,7 +80,7 @@ async fn cause(cx: &Context, row: &ListedRow) -> Result<Option<ListedRow>, Failu
     Ok(cx.shared.rows_of(message).await?.into_iter().next())
 }
 
-fn heading(cx: &Context, row: &ListedRow, snapshot: &Snapshot) -> Markup {
+fn heading(cx: &Context, row: &ListedRow, snapshot: &Snapshot) -> Html {
     let now = snapshot.now();
     let id = row.id.to_string();
     let row_state = if cx.may(Permission::Act) { RowState::of(row, now) } else { None };
@@ -121,7 +121,7 @@ fn summary(row: &ListedRow, now: DateTime<Utc>) -> String {
     }
 }
 
-fn effects(details: &RowDetails) -> Markup {
+fn effects(details: &RowDetails) -> Html {
     html! {
         @if !details.effects.is_empty() {
             section.card #effects {
@@ -142,7 +142,7 @@ fn effects(details: &RowDetails) -> Markup {
     }
 }
 
-fn result(effect: &Effect) -> Markup {
+fn result(effect: &Effect) -> Html {
     match (effect.settles_at(), effect.receipt.as_deref()) {
         (Some(until), _) => html! { "none yet; no other call until " (date(until)) },
         (None, Some("")) if effect.is_step() => html! { span.muted { "hidden, like the payload" } },
@@ -151,7 +151,7 @@ fn result(effect: &Effect) -> Markup {
     }
 }
 
-fn payload(cx: &Context, row: &ListedRow) -> Markup {
+fn payload(cx: &Context, row: &ListedRow) -> Html {
     html! {
         section.card #payload {
             div.head { h2 { "Payload and headers" } }
@@ -181,7 +181,7 @@ fn truncate(payload: &str) -> (&str, bool) {
     }
 }
 
-fn facts(row: &ListedRow, relatives: &[ListedRow]) -> Markup {
+fn facts(row: &ListedRow, relatives: &[ListedRow]) -> Html {
     let status = match (row.resolved_at, row.replayed_as) {
         _ if row.known_status() == Some(Status::Dispatched) => row.status.clone(),
         (Some(_), _) => format!("{}, resolved", row.status),
@@ -224,7 +224,7 @@ fn facts(row: &ListedRow, relatives: &[ListedRow]) -> Markup {
 }
 
 /// Renders a link to the dead letters with the same event and error class, if there are others.
-fn same_class(row: &ListedRow, snapshot: &Snapshot) -> Markup {
+fn same_class(row: &ListedRow, snapshot: &Snapshot) -> Html {
     let is_open =
         row.known_status() == Some(Status::Dead) && row.resolved_at.is_none() && row.replayed_as.is_none();
     if !is_open {
@@ -248,7 +248,7 @@ fn same_class(row: &ListedRow, snapshot: &Snapshot) -> Markup {
     }
 }
 
-fn on_the_command_line(cx: &Context, row: &ListedRow, now: DateTime<Utc>) -> Markup {
+fn on_the_command_line(cx: &Context, row: &ListedRow, now: DateTime<Utc>) -> Html {
     let verb = match RowState::of(row, now) {
         Some(state) if state.replay().is_ok() => "replay",
         Some(state) if state.release().is_ok() => "release",

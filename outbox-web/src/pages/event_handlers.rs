@@ -6,14 +6,14 @@ use crate::{
     shared::Snapshot,
     text::plural,
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use outbox_core::{
     Status,
     operate::{HandlerHistory, HandlerOutcome, ListedRow},
 };
 use std::collections::BTreeSet;
 
-pub(super) fn handlers(row: &ListedRow, histories: &[HandlerHistory], snapshot: &Snapshot) -> Markup {
+pub(super) fn handlers(row: &ListedRow, histories: &[HandlerHistory], snapshot: &Snapshot) -> Html {
     let sets = snapshot.signals.relays.iter().flat_map(|relay| &relay.handlers);
     let of_event = sets
         .filter(|(event, _)| event.name == row.event_type && i32::from(event.version) == row.event_version);
@@ -65,7 +65,7 @@ fn runs_again(row: &ListedRow, history: &HandlerHistory) -> bool {
     }
 }
 
-fn state(row: &ListedRow, history: &HandlerHistory, snapshot: &Snapshot) -> Markup {
+fn state(row: &ListedRow, history: &HandlerHistory, snapshot: &Snapshot) -> Html {
     let (tone, icon) = match history.outcome {
         HandlerOutcome::Succeeded | HandlerOutcome::Finished => (Tone::Good, Some(CHECK)),
         HandlerOutcome::Waiting | HandlerOutcome::Claimed => (Tone::Waiting, Some(CLOCK)),
@@ -86,7 +86,7 @@ fn state(row: &ListedRow, history: &HandlerHistory, snapshot: &Snapshot) -> Mark
     }
 }
 
-fn failures(history: &HandlerHistory, snapshot: &Snapshot) -> Markup {
+fn failures(history: &HandlerHistory, snapshot: &Snapshot) -> Html {
     let Some(last) = history.failures.iter().max_by_key(|failure| failure.failed_at) else {
         return html! { span.muted { "none recorded" } };
     };

@@ -18,7 +18,7 @@ use crate::{
 };
 use axum::{Extension, http::StatusCode};
 use chrono::{DateTime, SecondsFormat, Utc};
-use maud::{Markup, html};
+use maud::{Html, html};
 use outbox_core::{
     ErrorClass, RowId,
     operate::{EventSignals, ListRequest},
@@ -29,7 +29,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The number of events on one page of the list.
 const PAGE_SIZE: u32 = 50;
 
-pub(crate) async fn show(Extension(cx): Cx) -> Result<(StatusCode, Markup), Failure> {
+pub(crate) async fn show(Extension(cx): Cx) -> Result<(StatusCode, Html), Failure> {
     let snapshot = cx.snapshot()?;
     let now = snapshot.now();
     let (filter, mistake) = Filter::parse_for_form(&cx.params, &["after", "opened"], &snapshot.signals, now);
@@ -87,7 +87,7 @@ pub(crate) async fn show(Extension(cx): Cx) -> Result<(StatusCode, Markup), Fail
 }
 
 /// Renders a notice with the number of matching dead letters that have appeared since the list was opened.
-async fn new_dead_letters(cx: &Context, filter: &Filter, opened: DateTime<Utc>) -> Result<Markup, Failure> {
+async fn new_dead_letters(cx: &Context, filter: &Filter, opened: DateTime<Utc>) -> Result<Html, Failure> {
     let mut list = filter.list.clone();
     list.dead_since = list.dead_since.max(Some(opened));
     let request = ListRequest { limit: 1_000, ..ListRequest::new(&list) };
@@ -117,7 +117,7 @@ fn events_of<'a>(snapshot: &'a Snapshot, filter: &'a Filter) -> impl Iterator<It
 
 /// Renders the tabs that list events by state. Their links keep the current filter, except `dead-since` and
 /// `newer-than`. A tab shows a count only if `snapshot` has a count for the linked filter.
-fn tabs(snapshot: &Snapshot, filter: &Filter) -> Markup {
+fn tabs(snapshot: &Snapshot, filter: &Filter) -> Html {
     let times = [("dead-since", ""), ("newer-than", "")];
     let has_only = |names: &[&str]| filter.with(&times).iter().all(|(name, _)| names.contains(name));
     let total = |count: fn(&EventSignals) -> u64| {
@@ -178,7 +178,7 @@ const MORE_FIELDS: [(&str, &str, &str); 17] = [
 /// The fields that only links set.
 const RARE_FIELDS: [&str; 4] = ["aggregate-id", "dead-since", "deliveries", "failed"];
 
-fn form(snapshot: &Snapshot, filter: &Filter, mistake: Option<&Mistake>) -> Markup {
+fn form(snapshot: &Snapshot, filter: &Filter, mistake: Option<&Mistake>) -> Html {
     let signals = &snapshot.signals;
     let mut events: BTreeSet<String> =
         signals.events.iter().map(|event| event.event_name().to_string()).collect();
@@ -227,7 +227,7 @@ fn select<'a>(
     label: &str,
     any: &str,
     options: impl Iterator<Item = (&'a str, &'a str)>,
-) -> Markup {
+) -> Html {
     let chosen = filter.get(name);
     html! {
         div.field {
@@ -240,7 +240,7 @@ fn select<'a>(
     }
 }
 
-fn text(filter: &Filter, name: &str, label: &str, example: &str, invalid: Option<&str>) -> Markup {
+fn text(filter: &Filter, name: &str, label: &str, example: &str, invalid: Option<&str>) -> Html {
     let is_invalid = invalid == Some(name);
     let value = filter.get(name).unwrap_or_default();
     html! {
@@ -253,7 +253,7 @@ fn text(filter: &Filter, name: &str, label: &str, example: &str, invalid: Option
 }
 
 /// Renders the buttons that pause or resend the events with the filter's header, such as one customer's events.
-fn header_actions(cx: &Context, snapshot: &Snapshot, filter: &Filter) -> Markup {
+fn header_actions(cx: &Context, snapshot: &Snapshot, filter: &Filter) -> Html {
     if !cx.may(Permission::Act) {
         return html! {};
     }
@@ -271,7 +271,7 @@ fn header_actions(cx: &Context, snapshot: &Snapshot, filter: &Filter) -> Markup 
 }
 
 /// Renders the buttons that retry or skip all events that match the filter.
-fn actions_on_matches(cx: &Context, filter: &Filter) -> Markup {
+fn actions_on_matches(cx: &Context, filter: &Filter) -> Html {
     let state = [("state", filter.state.name)];
     html! {
         @if cx.may(Permission::Act) && (filter.is_skippable() || filter.state == &RETRYING) {
@@ -285,7 +285,7 @@ fn actions_on_matches(cx: &Context, filter: &Filter) -> Markup {
 
 /// Renders the bar above the list: error classes and "Replay all" for dead letters, or the sub-states for waiting
 /// events.
-fn toolbar(cx: &Context, snapshot: &Snapshot, filter: &Filter) -> Markup {
+fn toolbar(cx: &Context, snapshot: &Snapshot, filter: &Filter) -> Html {
     if filter.state != &DEAD {
         return waiting(filter);
     }
@@ -320,7 +320,7 @@ fn toolbar(cx: &Context, snapshot: &Snapshot, filter: &Filter) -> Markup {
     }
 }
 
-fn waiting(filter: &Filter) -> Markup {
+fn waiting(filter: &Filter) -> Html {
     let kinds = [("waiting", "All"), ("ready", "Ready"), ("blocked", "Blocked"), ("scheduled", "Scheduled")];
     html! {
         @if kinds.iter().any(|(state, _)| *state == filter.state.name) {
@@ -335,7 +335,7 @@ fn waiting(filter: &Filter) -> Markup {
 }
 
 /// Renders the action bar for selected events. CSS reveals the bar, so it works without JavaScript.
-fn selection() -> Markup {
+fn selection() -> Html {
     html! {
         div.selection role="group" aria-label="Selected events" {
             strong #selected { "Selected events" }

@@ -9,10 +9,10 @@ use crate::{
     shared::Snapshot,
     text::at_least,
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use outbox_core::operate::{ListPage, ListedRow};
 
-pub(super) fn table(cx: &Context, snapshot: &Snapshot, filter: &Filter, page: &ListPage) -> Markup {
+pub(super) fn table(cx: &Context, snapshot: &Snapshot, filter: &Filter, page: &ListPage) -> Html {
     if page.rows.is_empty() && page.unreadable.is_empty() {
         return empty_message(cx, filter, page);
     }
@@ -49,14 +49,14 @@ pub(super) fn table(cx: &Context, snapshot: &Snapshot, filter: &Filter, page: &L
 }
 
 /// Renders who skipped an event, and why.
-fn operator(event: &ListedRow) -> Markup {
+fn operator(event: &ListedRow) -> Html {
     html! {
         (event.operated_by.as_deref().unwrap_or_default())
         @if let Some(reason) = &event.operator_reason { ": “" (reason) "”" }
     }
 }
 
-fn empty_message(cx: &Context, filter: &Filter, page: &ListPage) -> Markup {
+fn empty_message(cx: &Context, filter: &Filter, page: &ListPage) -> Html {
     let what = match filter.state.name {
         "replayable" => "dead letters".to_owned(),
         "all" => "events".to_owned(),
@@ -72,7 +72,7 @@ fn empty_message(cx: &Context, filter: &Filter, page: &ListPage) -> Markup {
     }
 }
 
-fn row(snapshot: &Snapshot, filter: &Filter, event: &ListedRow, is_selectable: bool) -> Markup {
+fn row(snapshot: &Snapshot, filter: &Filter, event: &ListedRow, is_selectable: bool) -> Html {
     let id = event.id.to_string();
     let now = snapshot.now();
     let is_dead = filter.state == &DEAD;

@@ -16,7 +16,7 @@ use axum::{
     http::StatusCode,
     response::{IntoResponse, Redirect, Response},
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use outbox_core::{
     EventName, RowId,
     operate::{ListRequest, ListedRow},
@@ -85,7 +85,7 @@ async fn matches(
     title: &str,
     (name, value): (&str, &str),
     shown: &mut BTreeSet<RowId>,
-) -> Result<Option<Markup>, Failure> {
+) -> Result<Option<Html>, Failure> {
     let snapshot = cx.snapshot()?;
     let params =
         Params([("state", "all"), (name, value)].map(|(name, value)| (name.into(), value.into())).into());
@@ -108,7 +108,7 @@ async fn matches(
     }))
 }
 
-fn table(snapshot: &Snapshot, rows: &[ListedRow]) -> Markup {
+fn table(snapshot: &Snapshot, rows: &[ListedRow]) -> Html {
     html! {
         table.cards {
             thead { tr { th { "Event" } th { "Name" } th { "Aggregate" } th { "State" } th { "Stored" } } }
@@ -126,7 +126,7 @@ fn table(snapshot: &Snapshot, rows: &[ListedRow]) -> Markup {
 }
 
 /// Renders the events and handlers that have `text` in their names, if there are any.
-fn names(snapshot: &Snapshot, text: &str) -> Option<Markup> {
+fn names(snapshot: &Snapshot, text: &str) -> Option<Html> {
     let (events, handlers) = named(snapshot, text);
     (!events.is_empty() || !handlers.is_empty()).then(|| {
         html! {

@@ -7,10 +7,10 @@ use crate::{
     parts::{Tone, badge, when},
     text::{at_least, span},
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use outbox_core::operate::{HandlerSignals, Signals};
 
-pub(super) fn table(cx: &Context, signals: &Signals) -> Markup {
+pub(super) fn table(cx: &Context, signals: &Signals) -> Html {
     html! {
         @if !signals.handlers.is_empty() {
             section.card #handlers {
@@ -27,7 +27,7 @@ pub(super) fn table(cx: &Context, signals: &Signals) -> Markup {
     }
 }
 
-fn row(cx: &Context, signals: &Signals, handler: &HandlerSignals) -> Markup {
+fn row(cx: &Context, signals: &Signals, handler: &HandlerSignals) -> Html {
     let is_paused = signals.pause_of(handler).is_some();
     let state = match &handler.retired_by {
         _ if handler.is_running && is_paused => html! {},

@@ -14,7 +14,7 @@ use crate::{
     text::{at_least, counted},
 };
 use axum::Extension;
-use maud::{Markup, html};
+use maud::{Html, html};
 use outbox_core::{
     RowId,
     operate::{BlockCause, BlockedKey, ListFilter, ListRequest, ListedRow, StateFilter},
@@ -25,7 +25,7 @@ const MAX_KEYS: usize = 100;
 /// The most events that are shown for the expanded key.
 const MAX_KEY_EVENTS: u32 = 5;
 
-pub(crate) async fn show(Extension(cx): Cx) -> Result<Markup, Failure> {
+pub(crate) async fn show(Extension(cx): Cx) -> Result<Html, Failure> {
     let snapshot = cx.snapshot()?;
     let blocked = &snapshot.signals.blocked;
     let open = cx.params.get("key");
@@ -98,7 +98,7 @@ async fn first_events(cx: &Context, key: &str, head: Option<RowId>) -> Result<Ve
     Ok(cx.shared.list(&request).await?.rows)
 }
 
-fn chips(snapshot: &Snapshot, chosen: &str) -> Markup {
+fn chips(snapshot: &Snapshot, chosen: &str) -> Html {
     let blocked = &snapshot.signals.blocked;
     let causes = [
         ("", "All", blocked.keys()),
@@ -120,7 +120,7 @@ fn chips(snapshot: &Snapshot, chosen: &str) -> Markup {
     }
 }
 
-fn unblocked(key: &str, events: &[ListedRow]) -> Markup {
+fn unblocked(key: &str, events: &[ListedRow]) -> Html {
     html! {
         section.card.text {
             h2 { code { (key) } }
@@ -132,7 +132,7 @@ fn unblocked(key: &str, events: &[ListedRow]) -> Markup {
 }
 
 /// Renders events as a chain in delivery order, followed by how many of the total `all` aren't shown.
-fn chain(events: &[&ListedRow], all: u64) -> Markup {
+fn chain(events: &[&ListedRow], all: u64) -> Html {
     let more = all.saturating_sub(events.len() as u64);
     html! {
         @for (index, event) in events.iter().enumerate() {
@@ -154,7 +154,7 @@ fn table(
     keys: &[&BlockedKey],
     open: Option<&BlockedKey>,
     events: &[ListedRow],
-) -> Markup {
+) -> Html {
     let most = snapshot.keys.first().map_or(1, |key| key.followers.max(1));
     html! {
         section.card {
@@ -186,7 +186,7 @@ fn is_behind(row: RowId, head: RowId) -> bool {
     row.is_delivery() == head.is_delivery() && row.0.unsigned_abs() > head.0.unsigned_abs()
 }
 
-fn row(cx: &Context, snapshot: &Snapshot, key: &BlockedKey, most: u64, is_open: bool) -> Markup {
+fn row(cx: &Context, snapshot: &Snapshot, key: &BlockedKey, most: u64, is_open: bool) -> Html {
     let id = key.newest.to_string();
     let now = snapshot.now();
     let share = (key.followers * 100 / most).min(100);
@@ -214,7 +214,7 @@ fn row(cx: &Context, snapshot: &Snapshot, key: &BlockedKey, most: u64, is_open: 
     }
 }
 
-fn buttons(key: &BlockedKey, id: &str) -> Markup {
+fn buttons(key: &BlockedKey, id: &str) -> Html {
     html! {
         @match key.cause {
             // The key unblocks itself when the replay succeeds. The replay's own page has the possible actions.

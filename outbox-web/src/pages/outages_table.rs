@@ -8,12 +8,12 @@ use crate::{
     shared::Snapshot,
     text::{at_least, number},
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use outbox_core::operate::Outage;
 
 /// Renders the outages of one handler, or of all handlers for `None`. `page` is the URL of the page that contains the
 /// table.
-pub(super) fn table(cx: &Context, snapshot: &Snapshot, handler: Option<&str>, page: &str) -> Markup {
+pub(super) fn table(cx: &Context, snapshot: &Snapshot, handler: Option<&str>, page: &str) -> Html {
     let is_chosen = |outage: &&Outage| handler.is_none_or(|id| outage.handler == id);
     let outages: Vec<_> = snapshot.signals.outages.iter().filter(is_chosen).collect();
     html! {
@@ -33,7 +33,7 @@ pub(super) fn table(cx: &Context, snapshot: &Snapshot, handler: Option<&str>, pa
     }
 }
 
-fn row(snapshot: &Snapshot, outage: &Outage) -> Markup {
+fn row(snapshot: &Snapshot, outage: &Outage) -> Html {
     html! {
         tr {
             th scope="row" { code { (snapshot.name_of(&outage.handler)) } }
@@ -50,7 +50,7 @@ fn row(snapshot: &Snapshot, outage: &Outage) -> Markup {
 
 /// Renders a tenant's name. A webhook endpoint links to its unfinished requests, where an operator can pause or repair
 /// them.
-fn tenant_name(handler: &str, tenant: &str) -> Markup {
+fn tenant_name(handler: &str, tenant: &str) -> Html {
     let header = format!("{}={tenant}", WEBHOOKS.header);
     html! {
         @if handler == WEBHOOKS.handler {

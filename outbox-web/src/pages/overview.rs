@@ -17,11 +17,11 @@ use crate::{
     text::{at_least, number, plural},
 };
 use axum::Extension;
-use maud::{Markup, html};
+use maud::{Html, html};
 use outbox_core::operate::EventSignals;
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
-pub(crate) async fn show(Extension(cx): Cx) -> Result<Markup, Failure> {
+pub(crate) async fn show(Extension(cx): Cx) -> Result<Html, Failure> {
     let snapshot = cx.snapshot()?;
     let found = findings(&cx, snapshot);
     let title = title(found.len(), snapshot.is_all_paused(), cx.cached.failure.is_some());
@@ -58,7 +58,7 @@ fn title(findings: usize, is_all_paused: bool, is_old: bool) -> String {
     }
 }
 
-fn lead(cx: &Context, snapshot: &Snapshot, has_findings: bool) -> Markup {
+fn lead(cx: &Context, snapshot: &Snapshot, has_findings: bool) -> Html {
     let signals = &snapshot.signals;
     let now = snapshot.now();
     if let Some(failure) = &cx.cached.failure {
@@ -80,7 +80,7 @@ fn lead(cx: &Context, snapshot: &Snapshot, has_findings: bool) -> Markup {
 }
 
 /// Renders the findings that fit on the first screen, and a one-line summary of the rest.
-fn worst(cx: &Context, found: &[FindingCard]) -> Markup {
+fn worst(cx: &Context, found: &[FindingCard]) -> Html {
     let (shown, others) =
         if shows_all(cx) { (found.iter().collect(), Vec::new()) } else { first_screen(found) };
     let mut kinds = BTreeMap::new();
@@ -98,7 +98,7 @@ fn worst(cx: &Context, found: &[FindingCard]) -> Markup {
     }
 }
 
-fn finding(card: &FindingCard, is_first: bool) -> Markup {
+fn finding(card: &FindingCard, is_first: bool) -> Html {
     let (path, tone) = card.icon;
     html! {
         div.finding {
@@ -149,7 +149,7 @@ const FIGURES: [Tile; 6] = [
     figure(Figure::Dead, "Dead letters", "need your decision", Some(DEAD.name), Tone::Bad),
 ];
 
-fn tile(snapshot: &Snapshot, tile: &Tile) -> Markup {
+fn tile(snapshot: &Snapshot, tile: &Tile) -> Html {
     let signals = &snapshot.signals;
     let count = |n| at_least(n, snapshot.is_complete());
     let (value, unit) = match tile.figure {
@@ -183,7 +183,7 @@ fn lag(lag: Duration) -> (String, &'static str) {
     }
 }
 
-fn table(cx: &Context, snapshot: &Snapshot) -> Markup {
+fn table(cx: &Context, snapshot: &Snapshot) -> Html {
     let signals = &snapshot.signals;
     let mut events: Vec<_> = signals.events.iter().collect();
     events.sort_by_key(|event| Reverse((event.backlog() + event.dead_letters(), event.scheduled)));
@@ -209,7 +209,7 @@ fn table(cx: &Context, snapshot: &Snapshot) -> Markup {
     }
 }
 
-fn row(snapshot: &Snapshot, event: &EventSignals) -> Markup {
+fn row(snapshot: &Snapshot, event: &EventSignals) -> Html {
     let name = event.event_name().to_string();
     let cells = [
         ("Ready", "ready", event.ready),

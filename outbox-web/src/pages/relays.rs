@@ -12,14 +12,14 @@ use crate::{
     text::{capitalized, plural},
 };
 use axum::Extension;
-use maud::{Markup, html};
+use maud::{Html, html};
 use outbox_core::{
     EventName,
     operate::{LiveRelay, Pause},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-pub(crate) async fn show(Extension(cx): Cx) -> Result<Markup, Failure> {
+pub(crate) async fn show(Extension(cx): Cx) -> Result<Html, Failure> {
     let snapshot = cx.snapshot()?;
     let relays = &snapshot.signals.relays;
     let main = html! {
@@ -45,7 +45,7 @@ fn is_paused(snapshot: &Snapshot, pause: &Pause) -> bool {
 }
 
 /// Renders a warning for each handler that has waiting events but is missing from the running relays.
-fn missing(cx: &Context, snapshot: &Snapshot) -> Markup {
+fn missing(cx: &Context, snapshot: &Snapshot) -> Html {
     html! {
         @for absence in snapshot.signals.absences() {
             section.card.text {
@@ -57,7 +57,7 @@ fn missing(cx: &Context, snapshot: &Snapshot) -> Markup {
     }
 }
 
-fn pauses(cx: &Context, snapshot: &Snapshot) -> Markup {
+fn pauses(cx: &Context, snapshot: &Snapshot) -> Html {
     let pauses = &snapshot.signals.pauses;
     html! {
         @if !pauses.is_empty() {
@@ -82,7 +82,7 @@ fn pauses(cx: &Context, snapshot: &Snapshot) -> Markup {
 }
 
 /// Renders the table of all events that live relays handle, with their handlers and the relays that lack some of them.
-fn events(cx: &Context, snapshot: &Snapshot) -> Markup {
+fn events(cx: &Context, snapshot: &Snapshot) -> Html {
     let relays = &snapshot.signals.relays;
     let mut events: BTreeMap<&EventName, BTreeSet<&str>> = BTreeMap::new();
     for (event, ids) in relays.iter().flat_map(|relay| &relay.handlers) {
@@ -119,7 +119,7 @@ fn events(cx: &Context, snapshot: &Snapshot) -> Markup {
     }
 }
 
-fn differences(relays: &[LiveRelay], event: &EventName, all: &BTreeSet<&str>) -> Markup {
+fn differences(relays: &[LiveRelay], event: &EventName, all: &BTreeSet<&str>) -> Html {
     let lacks = |relay: &&LiveRelay| relay.handlers.get(event).is_some_and(|own| own.len() < all.len());
     let incomplete: Vec<_> = relays.iter().filter(lacks).collect();
     html! {
@@ -130,7 +130,7 @@ fn differences(relays: &[LiveRelay], event: &EventName, all: &BTreeSet<&str>) ->
     }
 }
 
-fn list(relays: &[LiveRelay]) -> Markup {
+fn list(relays: &[LiveRelay]) -> Html {
     html! {
         @if !relays.is_empty() {
             section.card {

@@ -14,7 +14,7 @@ use crate::{
     shared::Snapshot,
 };
 use axum::{Extension, http::StatusCode};
-use maud::{Markup, html};
+use maud::{Html, html};
 use outbox_core::{
     RowId, Status,
     operate::{ListRequest, ListedRow, StateFilter},
@@ -25,7 +25,7 @@ use outbox_core::{
 const PAGE_SIZE: u32 = 50;
 
 /// Renders the links to the replays of the dead letters that matched `filter` at the time `before`.
-pub(crate) fn links(filter: &Filter, before: &str) -> Markup {
+pub(crate) fn links(filter: &Filter, before: &str) -> Html {
     let dropped = ["class", "error", "cause", "older-than", "newer-than"].map(|name| (name, ""));
     let failed_again = [&dropped[..], &[("dead-since", before)]].concat();
     html! {
@@ -36,7 +36,7 @@ pub(crate) fn links(filter: &Filter, before: &str) -> Markup {
     }
 }
 
-pub(crate) async fn show(Extension(cx): Cx) -> Result<Markup, Failure> {
+pub(crate) async fn show(Extension(cx): Cx) -> Result<Html, Failure> {
     let snapshot = cx.snapshot()?;
     let time = cx.params.get("before").unwrap_or_default();
     let before = parse_time(time, snapshot.now()).ok_or_else(|| invalid("before", time))?;
@@ -92,7 +92,7 @@ async fn replay_of(cx: &Context, dead: &ListedRow) -> Result<Option<ListedRow>, 
     }
 }
 
-fn row(snapshot: &Snapshot, dead: &ListedRow, replay: Option<&ListedRow>) -> Markup {
+fn row(snapshot: &Snapshot, dead: &ListedRow, replay: Option<&ListedRow>) -> Html {
     html! {
         tr {
             td {

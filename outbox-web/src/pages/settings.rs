@@ -12,13 +12,13 @@ use axum::{
     response::{IntoResponse, Redirect},
 };
 use cookie::{Cookie, SameSite, time::Duration};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 const THEMES: [(&str, &str); 3] = [("system", "Like the system"), ("light", "Light"), ("dark", "Dark")];
 const TIMES: [(&str, &str); 2] = [("utc", "UTC"), ("local", "Local time of this browser")];
 const KEYS: [(&str, &str); 2] = [("on", "On: / moves to the search field"), ("off", "Off")];
 
-pub(crate) async fn show(Extension(cx): Cx) -> Markup {
+pub(crate) async fn show(Extension(cx): Cx) -> Html {
     let preferences = cx.preferences;
     let main = html! {
         h1 { "Settings" }
@@ -33,7 +33,7 @@ pub(crate) async fn show(Extension(cx): Cx) -> Markup {
     Page::fixed("Settings", Tab::Other).show(&cx, &main)
 }
 
-fn choice(name: &str, title: &str, options: &[(&str, &str)], chosen: &str) -> Markup {
+fn choice(name: &str, title: &str, options: &[(&str, &str)], chosen: &str) -> Html {
     html! {
         fieldset {
             legend { (title) }

@@ -7,7 +7,7 @@ use crate::{
     text::{counted, plural},
 };
 use chrono::{DateTime, Utc};
-use maud::{Markup, html};
+use maud::{Html, html};
 use outbox_core::{
     ErrorClass, Status,
     operate::{BlockedKey, ListedAttempt, ListedRow, RowDetails},
@@ -20,7 +20,7 @@ pub(super) fn timeline(
     relatives: &[ListedRow],
     keys: &[BlockedKey],
     snapshot: &Snapshot,
-) -> Markup {
+) -> Html {
     let row = &details.row;
     let now = snapshot.now();
     html! {
@@ -59,7 +59,7 @@ fn is_requested(row: &ListedRow) -> bool {
 }
 
 /// Renders who has asked for a row, and why. If a later action has replaced that record, the reason of that action repeats it.
-fn requested_by(row: &ListedRow) -> Markup {
+fn requested_by(row: &ListedRow) -> Html {
     html! {
         @if is_requested(row) {
             ", by " (row.operated_by.as_deref().unwrap_or_default())
@@ -69,7 +69,7 @@ fn requested_by(row: &ListedRow) -> Markup {
 }
 
 /// Renders the timeline entry of a replay, or of a delivery that an operator has asked for.
-fn repeated(later: &ListedRow) -> Markup {
+fn repeated(later: &ListedRow) -> Html {
     html! {
         li { div {
             h3 {
@@ -87,11 +87,11 @@ fn repeated(later: &ListedRow) -> Markup {
     }
 }
 
-fn time(at: DateTime<Utc>, now: DateTime<Utc>) -> Markup {
+fn time(at: DateTime<Utc>, now: DateTime<Utc>) -> Html {
     html! { div.at { (clock(at, now)) span.second { (ago(at, now)) } } }
 }
 
-fn origin(row: &ListedRow, cause: Option<&ListedRow>) -> Markup {
+fn origin(row: &ListedRow, cause: Option<&ListedRow>) -> Html {
     html! {
         @if row.replay > 0 { "Replay " (row.replay) " of this message" (requested_by(row)) ". " }
         @else if is_requested(row) { "Sent again" (requested_by(row)) ". " }
@@ -104,7 +104,7 @@ fn origin(row: &ListedRow, cause: Option<&ListedRow>) -> Markup {
 }
 
 /// Renders the timeline entry of a failure. Attempts with the same error share an entry.
-fn failed(attempt: &ListedAttempt, now: DateTime<Utc>) -> Markup {
+fn failed(attempt: &ListedAttempt, now: DateTime<Utc>) -> Html {
     html! {
         li.failed {
             div {
@@ -128,7 +128,7 @@ fn failed(attempt: &ListedAttempt, now: DateTime<Utc>) -> Markup {
 }
 
 /// Renders the timeline entry with the row's current state and what happens next.
-fn end(row: &ListedRow, keys: &[BlockedKey], snapshot: &Snapshot) -> Markup {
+fn end(row: &ListedRow, keys: &[BlockedKey], snapshot: &Snapshot) -> Html {
     let now = snapshot.now();
     match row.known_status() {
         Some(Status::Dead) => dead(row, keys, snapshot),
@@ -152,7 +152,7 @@ fn end(row: &ListedRow, keys: &[BlockedKey], snapshot: &Snapshot) -> Markup {
     }
 }
 
-fn pending(row: &ListedRow, keys: &[BlockedKey], snapshot: &Snapshot) -> Markup {
+fn pending(row: &ListedRow, keys: &[BlockedKey], snapshot: &Snapshot) -> Html {
     let now = snapshot.now();
     // A blocked key doesn't name its handler, so only rows of the outbox can be matched to a key.
     let is_behind = |key: &&BlockedKey| {
@@ -179,7 +179,7 @@ fn pending(row: &ListedRow, keys: &[BlockedKey], snapshot: &Snapshot) -> Markup 
     }
 }
 
-fn dead(row: &ListedRow, keys: &[BlockedKey], snapshot: &Snapshot) -> Markup {
+fn dead(row: &ListedRow, keys: &[BlockedKey], snapshot: &Snapshot) -> Html {
     let why = match row.error_class.as_deref().and_then(|class| class.parse().ok()) {
         Some(ErrorClass::Terminal) => "a handler rejected it",
         Some(ErrorClass::Decode | ErrorClass::Unreadable) => "it can't be read",
@@ -207,7 +207,7 @@ fn dead(row: &ListedRow, keys: &[BlockedKey], snapshot: &Snapshot) -> Markup {
     }
 }
 
-fn resolved(row: &ListedRow, at: DateTime<Utc>, now: DateTime<Utc>) -> Markup {
+fn resolved(row: &ListedRow, at: DateTime<Utc>, now: DateTime<Utc>) -> Html {
     html! {
         li.good {
             div {

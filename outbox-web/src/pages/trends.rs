@@ -13,12 +13,12 @@ use crate::{
     trend::{Trend, current},
 };
 use axum::{Extension, http::StatusCode};
-use maud::{Markup, html};
+use maud::{Html, html};
 use outbox_core::operate::{HandlerSignals, Signals};
 use std::cmp::Reverse;
 
 /// Serves the page with the charts of one handler.
-pub(crate) async fn show(Extension(cx): Cx) -> Result<Markup, Failure> {
+pub(crate) async fn show(Extension(cx): Cx) -> Result<Html, Failure> {
     cx.params.only(&["id", "all"])?;
     let id = cx.params.get("id").unwrap_or_default();
     let signals = &cx.snapshot()?.signals;
@@ -53,12 +53,12 @@ pub(super) fn of_handler(cx: &Context, signals: &Signals, handler: &HandlerSigna
 }
 
 /// Renders the trend of a handler's backlog, as a link to its charts.
-pub(super) fn trend(handler: &HandlerSignals, samples: &[Sample]) -> Markup {
+pub(super) fn trend(handler: &HandlerSignals, samples: &[Sample]) -> Html {
     html! { a href=(link("handler", [("id", &*handler.id)])) { span.unseen { (handler.name()) ": " } (Trend::of(samples).short()) } }
 }
 
 /// Renders the backlog's trend, and the charts of backlog, lag and failures.
-pub(super) fn charts(samples: &[Sample]) -> Markup {
+pub(super) fn charts(samples: &[Sample]) -> Html {
     let (Some(first), Some(last)) = (samples.first(), samples.last()) else { return html! {} };
     let now = current(samples);
     let line = |name, tone, is_dashed, value: &dyn Fn(&Sample) -> Option<u64>| {
@@ -106,7 +106,7 @@ pub(super) fn charts(samples: &[Sample]) -> Markup {
 }
 
 /// Renders the table of handlers that don't keep up or have dead letters.
-pub(super) fn behind(cx: &Context, signals: &Signals) -> Markup {
+pub(super) fn behind(cx: &Context, signals: &Signals) -> Html {
     let all = signals.handlers.iter().map(|handler| (handler, of_handler(cx, signals, handler)));
     let is_fine = |samples: &[Sample]| {
         matches!(Trend::of(samples), Trend::Empty | Trend::InTime) && current(samples).dead == 0

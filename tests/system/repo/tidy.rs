@@ -207,7 +207,7 @@ fn the_command_line_and_the_console_contain_no_sql() {
 
 #[test]
 fn the_console_escapes_everything() {
-    let words = ["PreEscaped", "style=", "innerHTML =", "onclick="];
+    let words = ["already_escaped", "style=", "innerHTML =", "onclick="];
     none("HTML that could come from an event", &lines_with(files("outbox-web/src", &[".rs", ".js"]), &words));
 }
 
