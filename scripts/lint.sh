@@ -18,6 +18,6 @@ git ls-files -z '*.sh' .ci/run ':!scripts/install.sh' ':!scripts/servers/'{chrom
 
 python=${CARGO_TARGET_DIR:-target}/tools/python
 python3 -m venv "$python"
-"$python/bin/pip" install --quiet --disable-pip-version-check 'ruff==0.17.8' 'mypy==2.5.0'
+"$python/bin/pip" install --quiet --disable-pip-version-check 'ruff==0.17.9' 'mypy==2.5.0'
 "$python/bin/ruff" check --no-cache .
 "$python/bin/mypy" --strict --cache-dir=/dev/null scripts/{module_times,tutorial}.py

@@ -66,10 +66,11 @@ from_conda() { conda_install "$tools/$1-$2" "$1=$2"; }
 need() {
   local version crate=$1 home features=()
   case $1 in
+    # The newest that conda-forge has, because CI has no time to build it.
     cargo-nextest) version=0.9.132 ;;
-    cargo-deny) version=0.19.0 ;;
-    typos) version=1.47.0 crate=typos-cli ;;
-    lychee) version=0.23.0 ;;
+    cargo-deny) version=0.22.3 ;;
+    typos) version=1.54.1 crate=typos-cli ;;
+    lychee) version=0.25.1 ;;
     sea-orm-cli) version=2.0.4 features=(--no-default-features --features 'codegen,sqlx-sqlite,runtime-tokio') ;;
   esac
   home=$tools/$1-$version
