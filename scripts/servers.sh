@@ -16,7 +16,7 @@
 #   2. the version that you ask for, as an image or as a directory;
 #   3. an installed server, started in a temporary directory on a free port. micromamba, mamba or conda installs MongoDB;
 #   4. a container, with docker or podman;
-#   5. as root on Debian and its relatives: packages, then as in 3;
+#   5. as root on Debian and its relatives: packages, then as in 3. Not for Kafka, Artemis and ElasticMQ, which need Java 25;
 #   6. conda-forge, with micromamba, mamba or conda, then as in 3. It has MySQL instead of MariaDB, and no PgBouncer or Chromium.
 #
 # A server that can't be found or started is an error. A server that already runs on this machine is used only if its variable

@@ -19,6 +19,8 @@ jobs:
         with:
           fetch-depth: 0 # the tests build the last release
       - uses: taiki-e/install-action@nextest
+      - uses: actions/setup-java@v6
+        with: { distribution: temurin, java-version: 25 }
       - uses: Swatinem/rust-cache@v2
       - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0 # for tests/system/containers
       - run: bash .ci/run
@@ -64,10 +66,10 @@ jobs:
           - { check: models, tool: nextest }
           - { check: interleavings, tool: nextest }
           - { check: interruptions, tool: nextest }
-          - { check: debezium, tool: nextest }
+          - { check: debezium, tool: nextest, java: true }
           - { check: mysql, tool: nextest } # the machine has conda for these three
           - { check: postgres, tool: nextest }
-          - { check: rabbitmq, tool: nextest }
+          - { check: rabbitmq, tool: nextest, java: true }
           - check: manual
           - check: apalis
           - check: generated
@@ -93,6 +95,9 @@ jobs:
         if: matrix.tool
         with:
           tool: ${{ matrix.tool }}
+      - uses: actions/setup-java@v6
+        if: matrix.java
+        with: { distribution: temurin, java-version: 25 }
       - uses: Swatinem/rust-cache@v2
         with:
           key: ${{ matrix.check }}

@@ -9,10 +9,9 @@ artemis_jars=$java_cache/artemis-$artemis_version
 artemis_title() { echo 'Apache Artemis'; }
 artemis_usual_port() { echo 5672; }
 artemis_image() { echo "${OUTBOX_TEST_ARTEMIS_IMAGE:-apache/artemis:$artemis_version}"; }
-artemis_packages() { echo default-jre-headless maven; }
-artemis_conda() { echo java 25; }
-artemis_needs() { echo 'Java 17 with Maven'; }
-artemis_is_installed() { has_java_17 && { [ -d "$artemis_jars" ] || command -v mvn >/dev/null; }; }
+artemis_conda() { echo java "$java_version"; }
+artemis_needs() { echo "Java $java_version with Maven"; }
+artemis_is_installed() { has_java && { [ -d "$artemis_jars" ] || command -v mvn >/dev/null; }; }
 artemis_url() { echo "amqp://outbox:$password@127.0.0.1:$port"; }
 artemis_is_ready() { replies 'AMQP\x03\x01\x00\x00'; }
 

@@ -9,8 +9,8 @@ debezium_jars=$java_cache/debezium-$debezium_version-kafka-$kafka_version
 
 debezium_title() { echo Debezium; }
 debezium_image() { has_host_network && echo "${OUTBOX_TEST_DEBEZIUM_IMAGE:-quay.io/debezium/connect:$debezium_version.Final}"; }
-debezium_packages() { echo default-jre-headless maven; }
-debezium_is_installed() { has_java_17 && { [ -d "$debezium_jars" ] || command -v mvn >/dev/null; }; }
+debezium_needs() { echo "Java $java_version with Maven"; }
+debezium_is_installed() { has_java && { [ -d "$debezium_jars" ] || command -v mvn >/dev/null; }; }
 debezium_url() { echo "http://127.0.0.1:$port"; }
 debezium_is_ready() { replies 'GET /connectors HTTP/1.1\r\nhost: 127.0.0.1\r\n\r\n'; }
 

@@ -1,14 +1,16 @@
 # shellcheck shell=bash
 # Functions for servers in Java. Maven downloads their jars once, and they are kept for the next run.
 
+# Debian 12 has only Java 17, so these servers name no packages, and a missing Java comes from conda-forge.
+java_version=25
 kafka_version=4.4.0
 debezium_version=3.8.0
 if [ "$(id -u)" = 0 ]; then java_cache=/var/cache/outbox-tests; else java_cache=${XDG_CACHE_HOME:-$HOME/.cache}/outbox-tests; fi
 
-has_java_17() {
+has_java() {
   local version
   version=$(java -version 2>&1 | sed -n 's/.*version "\([0-9]*\).*/\1/p')
-  [ "${version:-0}" -ge 17 ]
+  [ "${version:-0}" -ge "$java_version" ]
 }
 
 # download_jars NAME DIRECTORY [PROPERTY…]: the dependencies that NAME.xml lists.

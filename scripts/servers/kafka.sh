@@ -7,10 +7,9 @@ kafka_jars=$java_cache/kafka-$kafka_version
 kafka_title() { echo 'Apache Kafka'; }
 kafka_usual_port() { echo 9092; }
 kafka_image() { echo "${OUTBOX_TEST_KAFKA_IMAGE:-apache/kafka:$kafka_version}"; }
-kafka_packages() { echo default-jre-headless maven; }
-kafka_conda() { echo java 25; }
-kafka_needs() { echo 'Java 17 with Maven'; }
-kafka_is_installed() { has_java_17 && { [ -d "$kafka_jars" ] || command -v mvn >/dev/null; }; }
+kafka_conda() { echo java "$java_version"; }
+kafka_needs() { echo "Java $java_version with Maven"; }
+kafka_is_installed() { has_java && { [ -d "$kafka_jars" ] || command -v mvn >/dev/null; }; }
 kafka_url() { echo "127.0.0.1:$port"; }
 # A request for the versions of the API.
 kafka_is_ready() { replies '\x00\x00\x00\x0e\x00\x12\x00\x00\x00\x00\x00\x01\x00\x04test'; }

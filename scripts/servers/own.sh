@@ -116,7 +116,8 @@ elif "${name}_image" >/dev/null && find_engine; then
   "$engine" wait "$container" >>"$home/log" &
   server=$!
 else
-  say "no $("${name}_title") for a test that needs its own: install $("${name}_packages" 2>/dev/null || echo it)$("${name}_image" >/dev/null && echo ' or Docker')"
+  needs=$({ "${name}_needs" || "${name}_packages"; } 2>/dev/null || echo it)
+  say "no $("${name}_title") for a test that needs its own: install $needs$("${name}_image" >/dev/null && echo ', or Docker')"
   exit 1
 fi
 
