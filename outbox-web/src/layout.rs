@@ -93,15 +93,15 @@ impl<'a> Page<'a> {
 /// Escapes control characters in the page's text, including bidirectional ones, which could reverse or hide text.
 /// Attributes keep them, so forms send back the stored values. Text and attributes are already HTML-escaped, so each
 /// `<` begins a tag and each `>` ends one.
-fn with_visible_texts(mut page: Html) -> Html {
-    let mut shown = String::with_capacity(page.0.len());
-    for part in page.0.split_inclusive('>') {
+fn with_visible_texts(page: Html) -> Html {
+    let page = page.into_string();
+    let mut shown = String::with_capacity(page.len());
+    for part in page.split_inclusive('>') {
         let (text, tag) = part.split_at(part.find('<').unwrap_or(part.len()));
         shown.push_str(&visible(&text.replace("\r\n", "\n")));
         shown.push_str(tag);
     }
-    page.0 = shown;
-    page
+    Html::from_already_escaped(shown)
 }
 
 fn header(cx: &Context, page: &Page<'_>) -> Html {

@@ -2,5 +2,5 @@
 
 #[tokio::main]
 async fn main() -> loco_rs::Result<()> {
-    loco_rs::cli::main::<loco_app::App, loco_app::Migrator>().await
+    Box::pin(loco_rs::cli::main::<loco_app::App, loco_app::Migrator>()).await
 }

@@ -208,7 +208,10 @@ fn the_command_line_and_the_console_contain_no_sql() {
 #[test]
 fn the_console_escapes_everything() {
     let words = ["already_escaped", "style=", "innerHTML =", "onclick="];
-    none("HTML that could come from an event", &lines_with(files("outbox-web/src", &[".rs", ".js"]), &words));
+    let mut found = lines_with(files("outbox-web/src", &[".rs", ".js"]), &words);
+    // `with_visible_texts` rewrites a page that is already escaped.
+    found.retain(|line| !line.ends_with("Html::from_already_escaped(shown)"));
+    none("HTML that could come from an event", &found);
 }
 
 #[test]
