@@ -18,8 +18,11 @@ mongodb_image() { echo "${OUTBOX_TEST_MONGODB_IMAGE:-mongo:7}"; }
 mongodb_needs() { echo 'MongoDB or micromamba'; }
 mongodb_is_installed() { mongodb_tool mongod || { [ -z "${OUTBOX_TEST_MONGODB_HOME:-}" ] && conda_client; }; } >/dev/null
 mongodb_url() { echo "mongodb://127.0.0.1:$port/?directConnection=true"; }
-# It tells clients of HTTP that this is the wrong port.
-mongodb_is_ready() { replies 'GET / HTTP/1.1\r\nhost: 127.0.0.1\r\n\r\n'; }
+# An OP_MSG with the command `ping`. MongoDB 8.3 doesn't answer a request in HTTP.
+mongodb_is_ready() {
+  local header='\x33\0\0\0\x01\0\0\0\0\0\0\0\xdd\x07\0\0\0\0\0\0\0'
+  replies "$header"'\x1e\0\0\0\x10ping\0\x01\0\0\0\x02\x24db\0\x06\0\0\0admin\0\0'
+}
 
 mongodb_tool() { # NAME
   if [ -n "${OUTBOX_TEST_MONGODB_HOME:-}" ]; then
