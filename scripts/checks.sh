@@ -11,9 +11,10 @@
 #   scripts/checks.sh interleavings           every interleaving of ordered claims, in the larger models
 #   scripts/checks.sh interruptions           the conversion of table format 1, interrupted at each point on each database
 #   scripts/checks.sh debezium                Debezium publishes the outbox with the manual's configuration
-#   scripts/checks.sh mysql [ARGUMENT…]       the tests of the area `databases` on MySQL 8.4; arguments go to nextest
+#   scripts/checks.sh mysql [ARGUMENT…]       the tests of the area `databases` on MySQL 8.4 and 9; arguments go to nextest
 #   scripts/checks.sh postgres [ARGUMENT…]    those on PostgreSQL 13 and 18, the oldest and the newest supported version
-#   scripts/checks.sh rabbitmq                the conformance suites of `outbox-amqp`, and the checks of queues, on RabbitMQ 4
+#   scripts/checks.sh mongodb [ARGUMENT…]     the tests of the area `mongodb` on MongoDB 8
+#   scripts/checks.sh rabbitmq [ARGUMENT…]    the tests of `outbox-rabbitmq`, and the conformance suites of `outbox-amqp`, on RabbitMQ 4
 #   scripts/checks.sh manual [ARGUMENT…]      the guides and examples of the last release compile after their upgrade steps
 #   scripts/checks.sh apalis                  the example with the job engine apalis
 #   scripts/checks.sh generated               entities that sea-orm-cli generates again keep their events, or don't compile
@@ -35,7 +36,7 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/programs.sh
 
-checks=(readme repeats seeds handlers saves models interleavings interruptions debezium mysql postgres rabbitmq manual apalis generated features licences advisories msrv oldest newest outside providers drivers parallel packages docsrs spelling links)
+checks=(readme repeats seeds handlers saves models interleavings interruptions debezium mysql postgres mongodb rabbitmq manual apalis generated features licences advisories msrv oldest newest outside providers drivers parallel packages docsrs spelling links)
 
 # For builds with other features or versions than the tests. Nothing in them runs, or runs for long, so C libraries aren't
 # optimised. That flag would make cargo build the dependencies of the tests again, if both had the same directory.
@@ -114,7 +115,12 @@ debezium() {
 
 # The tests that use a server include some whose names don't show it, so these two exclude the other stores.
 mysql() {
-  scripts/servers/with.sh mysql 8.4 scripts/test.sh databases -E 'not test(/::(postgres|sqlite|memory)$/)' "$@"
+  local version code=0
+  for version in 8.4 9; do
+    timed "MySQL $version" scripts/servers/with.sh mysql "$version" \
+      scripts/test.sh databases -E 'not test(/::(postgres|sqlite|memory)$/)' "$@" || code=$?
+  done
+  return "$code"
 }
 
 postgres() {
@@ -129,9 +135,14 @@ postgres() {
   return "$code"
 }
 
+mongodb() {
+  # That test sets a router's clock with libfaketime, which deadlocks with the allocator of MongoDB 8 at the start.
+  scripts/servers/with.sh mongodb 8 scripts/test.sh mongodb -E 'not test(the_promises_hold_through_the_faults_of_a_cluster)' "$@"
+}
+
 rabbitmq() {
   OUTBOX_TEST_AMQP=rabbitmq scripts/servers/with.sh rabbitmq 4 scripts/test.sh brokers \
-    -E 'test(/^conformance::.*::amqp$/) | test(/^rabbitmq::a_queue_that_loses_messages/)'
+    -E 'test(rabbitmq) | test(a_cloud_event_without_data) | test(/^conformance::.*::amqp$/)' "$@"
 }
 
 manual() {

@@ -67,8 +67,9 @@ jobs:
           - { check: interleavings, tool: nextest }
           - { check: interruptions, tool: nextest }
           - { check: debezium, tool: nextest, java: true }
-          - { check: mysql, tool: nextest } # the machine has conda for these three
+          - { check: mysql, tool: nextest } # the machine has conda for these four
           - { check: postgres, tool: nextest }
+          - { check: mongodb, tool: nextest }
           - { check: rabbitmq, tool: nextest, java: true }
           - check: manual
           - check: apalis

@@ -28,6 +28,7 @@ use_conda() {
   case $1 in
     postgres) packages=("postgresql=$2") clients=(pg_dump pg_restore psql) variable=OUTBOX_TEST_POSTGRES_HOME ;;
     mysql) packages=("mysql-server=$2" "mysql-client=$2") clients=(mysql mysqldump) variable=OUTBOX_TEST_MYSQL_HOME ;;
+    mongodb) variable=OUTBOX_TEST_MONGODB_HOME ;;
     rabbitmq) packages=("rabbitmq-server=$2") variable=OUTBOX_TEST_RABBITMQ_HOME ;;
     nats) packages=("nats-server=$2") variable=OUTBOX_TEST_NATS_HOME ;;
     java) packages=("openjdk=$2" maven) clients=(java mvn) ;;

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs a command whose tests use a given version of a server, and the clients of that version.
 #
-#   scripts/servers/with.sh postgres|mysql|rabbitmq VERSION COMMAND…
+#   scripts/servers/with.sh postgres|mysql|mongodb|rabbitmq VERSION COMMAND…
 #
 # The server comes from conda-forge. If that fails, it is the official image, with the clients on the PATH.
 set -euo pipefail
@@ -14,7 +14,7 @@ usage() {
 [ $# -ge 3 ] || usage
 name=$1 version=$2
 shift 2
-[[ $name =~ ^(postgres|mysql|rabbitmq)$ ]] || usage
+[[ $name =~ ^(postgres|mysql|mongodb|rabbitmq)$ ]] || usage
 prefix=OUTBOX_TEST_$(tr '[:lower:]' '[:upper:]' <<<"$name")
 
 # Each of these would select another server. A running PgBouncer is in front of another PostgreSQL.
@@ -32,6 +32,6 @@ if ! use_conda "$name" "$version"; then
     echo "servers: no $name $version for the tests: install micromamba, or Docker" >&2
     exit 1
   fi
-  export "${prefix}_IMAGE=$name:$version"
+  export "${prefix}_IMAGE=${name/mongodb/mongo}:$version"
 fi
 exec "$@"
