@@ -14,11 +14,11 @@ services=$CARGO_TARGET_DIR/services
 
 manifest() { # RELEASE PROGRAM
   local source=../../../$1/source main dependencies
-  local sql="outbox-seaorm = { path = '$source/outbox-seaorm', features = ['cron', 'mysql', 'postgres', 'seal', 'sqlite'] }"
+  local sql="outbox-seaorm = { path = '$source/outbox-seaorm', features = ['cron', 'mysql', 'postgres', 'seal', 'sqlite', 'testing'] }"
   case $2 in
     service) main=main dependencies=("$sql" {sea-orm,sea-orm-migration,tokio}.workspace=true) ;;
     mongodb_service)
-      main=mongodb dependencies=("outbox-mongodb = { path = '$source/outbox-mongodb', features = ['seal'] }" tokio.workspace=true)
+      main=mongodb dependencies=("outbox-mongodb = { path = '$source/outbox-mongodb', features = ['seal', 'testing'] }" tokio.workspace=true)
       ;;
     lock_file)
       main=lock_file dependencies=("$sql" "outbox-contracts.path = '$source/outbox-contracts'" {chrono,serde_json,uuid}.workspace=true)

@@ -145,7 +145,7 @@ async fn idle_relay(week: &impl WeekStore) -> Vec<Timing> {
         week.take_busy_time();
         sleep(IDLE_TIME).await;
         busy = week.take_busy_time().div_f64(IDLE_TIME.as_secs_f64());
-        let control = week.store().control(None).await;
+        let control = week.store().control().await;
         drop(stop);
         control
     });
@@ -153,7 +153,7 @@ async fn idle_relay(week: &impl WeekStore) -> Vec<Timing> {
     announce(&week.store(), &control.expect("the relays").relays[0]).await;
 
     let older_than = Duration::from_hours(7 * 24);
-    let purge = Purge { target: PurgeTarget::Dispatched, older_than, limit: 1_000, now: None };
+    let purge = Purge { target: PurgeTarget::Dispatched, older_than, limit: 1_000 };
     let purge = median(3, async || {
         let started = Instant::now();
         OutboxStore::purge(&week.store(), &purge).await.expect("a purge");
@@ -175,7 +175,6 @@ async fn announce(store: &impl OutboxStore, relay: &LiveRelay) {
         schedules: &[],
         lasts: Duration::from_hours(1),
         is_new: true,
-        now: None,
     };
     store.announce(&announcement).await.expect("an announcement");
 }

@@ -53,7 +53,7 @@ impl Statements {
                 is_replay: false,
             })
             .collect();
-        store.mark(&marks, None).await.expect("marks");
+        store.mark(&marks).await.expect("marks");
         Self { claim, mark: take(&heard), insert }
     }
 
@@ -134,7 +134,6 @@ fn request(limit: u32) -> ClaimRequest<'static> {
         routes: ROUTES,
         proceed: &[],
         since: None,
-        now: None,
     }
 }
 

@@ -2,7 +2,7 @@
 #![allow(missing_docs)] // The names describe the tests.
 
 use super::{
-    at,
+    When, at,
     deliveries::{MAIL, claim_queue, dead, handed_over, of_key, reject_first},
     mark, repeating,
 };
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 pub async fn a_replay_and_a_catch_up_start_the_age_of_a_row_anew(subject: &impl Subject) {
     let store = subject.store();
-    let age = async |id, second| store.age_of(id, at(second)).await.unwrap();
+    let age = async |id, second| store.age_of(id).at(second).await.unwrap();
     let event = handed_over(subject, &[of_key(1)]).await[0];
     let stored_at = subject.row_by_id(event).await.created_at;
     assert_eq!(age(event, 9).await, (at(9).unwrap() - stored_at).to_std().ok());

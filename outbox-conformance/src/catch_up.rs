@@ -3,7 +3,7 @@
 #![allow(missing_docs)] // The names describe the tests.
 
 use super::{
-    BESIDE, at,
+    BESIDE, When, at,
     deliveries::{
         MAIL, SMS, claim_events, claim_queue, dead, handed_over, handing, of_key, open_queues, orders, purge,
         reject_first,
@@ -37,7 +37,7 @@ async fn first_is_skipped(subject: &impl Subject) -> Vec<RowId> {
     outcome.progress =
         [(MAIL.to_owned(), HandlerState::Done), (SMS.to_owned(), HandlerState::Refused)].into();
     mark(subject, token, &rows, &Transition::Dead(outcome), at(0)).await;
-    subject.store().skip_at(ids[0], "ann", None, at(1)).await.unwrap();
+    subject.store().skip(ids[0], "ann", None).at(1).await.unwrap();
     let (token, rows) = claim_events(subject, 9, 2).await;
     mark(subject, token, &rows, &Transition::Dispatched, at(2)).await;
     ids
@@ -68,12 +68,12 @@ pub async fn a_delivery_gets_its_turn_when_the_one_before_it_is_replaced(subject
     events[1].event_version = 2;
     subject.append(&events).await;
     let routes = [1, 2].map(|version| EventName::new(OrderPlaced::EVENT_TYPE, version));
-    let request = ClaimRequest { routes: &routes, ..request(9, at(0)) };
-    let rows = store.claim_ordered(&request, BESIDE).await.unwrap().rows;
+    let request = ClaimRequest { routes: &routes, ..request(9) };
+    let rows = store.claim_ordered(&request, BESIDE).at(0).await.unwrap().rows;
     mark(subject, request.token, &rows[..1], &Transition::Dispatched, at(0)).await;
     mark(subject, request.token, &rows[1..], &handing(&[MAIL], Transition::Dispatched), at(0)).await;
     let job = Job::new(MAIL, DateTime::UNIX_EPOCH, "ann");
-    let mut step = Step::new(job, &store.control(None).await.unwrap(), None);
+    let mut step = Step::new(job, &store.control().await.unwrap());
     step.rows = 1;
     store.catch_up_step(&mut step).await.unwrap();
     assert_eq!(claim_queue(subject, MAIL, 1).await.1, [], "it is behind a version that nothing reads");
@@ -87,7 +87,7 @@ pub async fn no_event_is_purged_until_a_catch_up_has_ended(subject: &impl Subjec
     first_is_skipped(subject).await;
     let store = subject.store();
     let next = async |job: Job| {
-        let mut step = Step::new(job, &store.control(None).await.unwrap(), None);
+        let mut step = Step::new(job, &store.control().await.unwrap());
         step.rows = 1;
         store.catch_up_step(&mut step).await.unwrap();
         step
@@ -98,7 +98,7 @@ pub async fn no_event_is_purged_until_a_catch_up_has_ended(subject: &impl Subjec
         assert_eq!((purged.rows, purged.busy), (0, true));
     }
     // Another process takes over the job. The first process must then stop, or it would repeat an event out of order.
-    let mut step = next(store.control(None).await.unwrap().catch_ups.remove(0)).await;
+    let mut step = next(store.control().await.unwrap().catch_ups.remove(0)).await;
     assert_eq!(next(first.job).await.reached, Reached::TakenOver);
     while step.reached == Reached::Row {
         step = next(step.job).await;
@@ -115,7 +115,7 @@ pub async fn a_catch_up_keeps_the_order_and_what_was_skipped(subject: &impl Subj
     let (token, rows) = claim_queue(subject, MAIL, 1).await;
     mark(subject, token, &rows[..1], &Transition::Deleted, at(1)).await;
     mark(subject, token, &rows[1..], &Transition::Release, at(1)).await;
-    store.skip_at(reject_first(subject, MAIL, 2).await, "ann", None, at(2)).await.unwrap();
+    store.skip(reject_first(subject, MAIL, 2).await, "ann", None).at(2).await.unwrap();
     reject_first(subject, MAIL, 3).await;
     // The handler has processed event 5, which is dead for another handler, and hasn't received 6 yet.
     subject.append(&[5, 6].map(of_key)).await;
@@ -174,7 +174,6 @@ pub async fn a_catch_up_keeps_the_place_of_a_delivery_whose_version_is_declined(
             proceed,
             lasts,
             is_new: true,
-            now: None,
         };
         store.announce(&announcement).await.unwrap();
     }
@@ -184,8 +183,8 @@ pub async fn a_catch_up_keeps_the_place_of_a_delivery_whose_version_is_declined(
     events[1].event_version = 2;
     events[2].event_version = 2;
     subject.append(&events).await;
-    let request = ClaimRequest { routes: &[old, new], ..request(9, at(0)) };
-    let rows = store.claim_ordered(&request, BESIDE).await.unwrap().rows;
+    let request = ClaimRequest { routes: &[old, new], ..request(9) };
+    let rows = store.claim_ordered(&request, BESIDE).at(0).await.unwrap().rows;
     mark(subject, request.token, &rows[..2], &Transition::Dispatched, at(0)).await;
     mark(subject, request.token, &rows[2..], &handing(&[MAIL], Transition::Dispatched), at(0)).await;
     store.catch_up(&everything, "ann", None).await.unwrap();

@@ -1,7 +1,7 @@
 //! Claims of unordered rows.
 #![allow(missing_docs)] // The names describe the tests.
 
-use super::{LEASE, at, claim, ids, mark, request};
+use super::{LEASE, When, at, claim, ids, mark, request};
 use crate::{
     events::{OrderNumbered, OrderPlaced, placed, placed_many},
     subject::Subject,
@@ -68,7 +68,7 @@ pub async fn a_scheduled_event_is_claimed_when_it_is_due(subject: &impl Subject)
     let [available_at, turn_at, created_at] = times(rows[2]).await;
     assert_eq!([available_at, turn_at], [created_at; 2], "a time that has passed means now");
     assert_eq!(ids(&claim(subject, 9, at(99)).await.1), rows[1..]);
-    let signals = subject.store().signals_at(at(99)).await.unwrap();
+    let signals = subject.store().signals().at(99).await.unwrap();
     assert_eq!((signals.total(|event| event.scheduled), signals.lag()), (1, Duration::ZERO));
     assert_eq!(ids(&claim(subject, 9, at(100)).await.1), rows[..1]);
 }
@@ -96,8 +96,8 @@ pub async fn several_routes_share_a_claim(subject: &impl Subject) {
     let mut rows = subject.append(&[stored("a.b", 1), stored("a.b", 2), stored("c.d", 7)]).await;
     rows.remove(1);
     let routes = [EventName::new("a.b", 1), EventName::new("c.d", 7)];
-    let request = ClaimRequest { routes: &routes, ..request(9, at(0)) };
-    let claimed = subject.store().claim(&request);
+    let request = ClaimRequest { routes: &routes, ..request(9) };
+    let claimed = subject.store().claim(&request).at(0);
     assert_eq!(ids(&claimed.await.unwrap().rows), rows);
     let request = ClaimRequest { routes: &[], ..request };
     let none = subject.store().claim(&request);
@@ -114,8 +114,8 @@ pub async fn the_event_that_has_waited_longest_is_claimed_first(subject: &impl S
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
     let claim = async |limit| {
-        let request = ClaimRequest { routes: &routes, ..request(limit, at(0)) };
-        ids(&subject.store().claim(&request).await.unwrap().rows)
+        let request = ClaimRequest { routes: &routes, ..request(limit) };
+        ids(&subject.store().claim(&request).at(0).await.unwrap().rows)
     };
     assert_eq!(claim(3).await, [rows[0], rows[1], rows[3]], "all of the first event, then the next");
     assert_eq!(claim(3).await, [rows[2]]);
@@ -126,8 +126,8 @@ pub async fn an_ordered_row_is_never_claimed_as_if_it_were_unordered(subject: &i
     let keyed = placed(1).with_ordering_key("a key");
     subject.append(&[ordered, keyed]).await;
     let routes = [EventName::new("orders.order-numbered", 1), EventName::new("orders.order-placed", 1)];
-    let request = ClaimRequest { routes: &routes, ..request(9, at(0)) };
-    let claimed = subject.store().claim(&request);
+    let request = ClaimRequest { routes: &routes, ..request(9) };
+    let claimed = subject.store().claim(&request).at(0);
     assert_eq!(claimed.await.unwrap().rows, []);
 }
 
@@ -145,8 +145,8 @@ pub async fn one_event_takes_no_more_than_its_share(subject: &impl Subject) {
     subject.append(&["a.b"; 20].map(stored)).await;
     let late = subject.append(&["c.d"; 5].map(stored)).await;
     let routes = ["a.b", "c.d"].map(|event_type| EventName::new(event_type, 1));
-    let request = ClaimRequest { routes: &routes, event_limit: 7, ..request(10, at(0)) };
-    let claimed = ids(&subject.store().claim(&request).await.unwrap().rows);
+    let request = ClaimRequest { routes: &routes, event_limit: 7, ..request(10) };
+    let claimed = ids(&subject.store().claim(&request).at(0).await.unwrap().rows);
     assert_eq!((claimed.len(), &claimed[7..]), (10, &late[..3]));
 }
 
@@ -157,8 +157,8 @@ pub async fn a_claim_stops_at_its_payload_bytes_but_takes_one_row(subject: &impl
     };
     let rows = subject.append(&[100, 100, 9000, 100, 9000].map(stored)).await;
     let claim = async |max_bytes| {
-        let request = ClaimRequest { max_bytes, ..request(10, at(0)) };
-        ids(&subject.store().claim(&request).await.unwrap().rows)
+        let request = ClaimRequest { max_bytes, ..request(10) };
+        ids(&subject.store().claim(&request).at(0).await.unwrap().rows)
     };
     assert_eq!(claim(1000).await, rows[..3]);
     assert_eq!(claim(1).await, rows[3..4]);
@@ -173,8 +173,8 @@ pub async fn a_claim_can_begin_at_a_later_row(subject: &impl Subject) {
             Transition::Retry { delay: Duration::from_secs(seconds), outcome: AttemptOutcome::default() };
         mark(subject, token, std::slice::from_ref(row), &later, at(0)).await;
     }
-    let request = ClaimRequest { since: at(20), ..request(9, at(60)) };
-    let claimed = subject.store().claim(&request).await.unwrap();
+    let request = ClaimRequest { since: at(20), ..request(9) };
+    let claimed = subject.store().claim(&request).at(60).await.unwrap();
     assert_eq!((ids(&claimed.rows), claimed.oldest), (rows[1..].to_vec(), at(20)));
 }
 
@@ -186,7 +186,7 @@ pub async fn claims_at_the_same_instant_share_no_row(subject: &impl Subject) {
         claims.spawn(async move {
             let mut rows = Vec::new();
             loop {
-                let claimed = store.claim(&request(7, at(0))).await.unwrap().rows;
+                let claimed = store.claim(&request(7)).at(0).await.unwrap().rows;
                 if claimed.is_empty() {
                     break rows;
                 }

@@ -1,7 +1,7 @@
 //! Pauses, and announcements of relays.
 #![allow(missing_docs)] // The names describe the tests.
 
-use super::{BESIDE, at, request};
+use super::{BESIDE, When, at, request};
 use crate::{
     events::{OrderPlaced, placed},
     subject::Subject,
@@ -21,7 +21,7 @@ pub async fn a_pause_is_listed_with_its_author_until_it_is_resumed(subject: &imp
         store.pause(pause, "someone", None).await.unwrap();
         store.pause(pause, "ann", Some("the mail server is down")).await.unwrap();
     }
-    let entries = store.control(None).await.unwrap().pauses;
+    let entries = store.control().await.unwrap().pauses;
     let listed: Vec<_> =
         entries.iter().map(|entry| (&entry.pause, &*entry.by, entry.reason.as_deref())).collect();
     let expected: Vec<_> =
@@ -31,7 +31,7 @@ pub async fn a_pause_is_listed_with_its_author_until_it_is_resumed(subject: &imp
         assert!(store.resume(pause).await.unwrap());
         assert!(!store.resume(pause).await.unwrap(), "it is no longer paused");
     }
-    assert_eq!(store.control(None).await.unwrap().pauses, []);
+    assert_eq!(store.control().await.unwrap().pauses, []);
 }
 
 pub async fn a_relay_is_listed_until_its_announcement_expires(subject: &impl Subject) {
@@ -53,12 +53,11 @@ pub async fn a_relay_is_listed_until_its_announcement_expires(subject: &impl Sub
             proceed,
             lasts,
             is_new,
-            now,
         };
-        store.announce(&announcement).await.unwrap();
+        store.announce(&announcement).when(now).await.unwrap();
     };
     let listed = async |seconds| {
-        let relays = store.control(at(seconds)).await.unwrap().relays;
+        let relays = store.control().at(seconds).await.unwrap().relays;
         assert!(relays.iter().all(|relay| relay.handlers == handlers));
         relays.into_iter().map(|relay| relay.name).collect::<Vec<_>>()
     };
@@ -87,10 +86,9 @@ pub async fn claims_return_the_version_of_the_announcements(subject: &impl Subje
             proceed,
             lasts,
             is_new,
-            now,
         };
-        store.announce(&announcement).await.unwrap();
-        store.control(at(0)).await.unwrap().version
+        store.announce(&announcement).when(now).await.unwrap();
+        store.control().at(0).await.unwrap().version
     };
     let first = announce("first", true).await;
     assert_eq!(announce("first", false).await, first, "a heartbeat is nothing new");
@@ -98,13 +96,13 @@ pub async fn claims_return_the_version_of_the_announcements(subject: &impl Subje
     assert_ne!(first, second);
     let ordered = placed(2).with_ordering_key("order/1");
     subject.append(&[placed(1), ordered]).await;
-    let request = request(1, at(0));
-    let claimed = store.claim(&request).await.unwrap();
+    let request = request(1);
+    let claimed = store.claim(&request).at(0).await.unwrap();
     assert_eq!((claimed.rows.len(), claimed.relays_version.as_ref()), (1, Some(&second)));
-    let claimed = store.claim_ordered(&request, BESIDE).await.unwrap();
+    let claimed = store.claim_ordered(&request, BESIDE).at(0).await.unwrap();
     assert_eq!((claimed.rows.len(), claimed.relays_version.as_ref()), (1, Some(&second)));
-    let request = super::request(1, at(61));
-    let claimed = store.recover(&request, BESIDE).await.unwrap();
+    let request = super::request(1);
+    let claimed = store.recover(&request, BESIDE).at(61).await.unwrap();
     assert_eq!((claimed.rows.len(), claimed.relays_version), (1, Some(second)));
 }
 
@@ -117,9 +115,9 @@ pub async fn a_renamed_handler_is_paused_under_its_stored_id(subject: &impl Subj
     let [new, stored] = ["ledger.book", "billing.book"].map(|id| Pause::Handler(id.to_owned()));
     for id in [&new, &stored] {
         store.pause(&new, "ann", None).await.unwrap();
-        let pauses = store.control(None).await.unwrap().pauses;
+        let pauses = store.control().await.unwrap().pauses;
         assert_eq!(pauses.iter().map(|entry| &entry.pause).collect::<Vec<_>>(), [&stored]);
         assert!(store.resume(id).await.unwrap());
-        assert_eq!(store.control(None).await.unwrap().pauses, []);
+        assert_eq!(store.control().await.unwrap().pauses, []);
     }
 }

@@ -1,7 +1,7 @@
 //! Hand-overs, and the rows of the table of deliveries.
 #![allow(missing_docs)] // The names describe the tests.
 
-use super::{BESIDE, LEASE, at, mark, repeating, request};
+use super::{BESIDE, LEASE, When, at, mark, repeating, request};
 use crate::{
     events::{OrderPlaced, placed},
     subject::Subject,
@@ -66,8 +66,8 @@ pub(super) async fn claim_events(
     limit: u32,
     second: i64,
 ) -> (LeaseToken, Vec<ClaimedRow>) {
-    let request = request(limit, at(second));
-    (request.token, subject.store().claim_ordered(&request, BESIDE).await.unwrap().rows)
+    let request = request(limit);
+    (request.token, subject.store().claim_ordered(&request, BESIDE).at(second).await.unwrap().rows)
 }
 
 /// Stores ordered events, and marks them as dispatched while queuing a copy (a delivery) of each event for the handlers
@@ -91,8 +91,8 @@ pub(super) async fn claim_queue(
     handler: &str,
     second: i64,
 ) -> (LeaseToken, Vec<ClaimedRow>) {
-    let request = ClaimRequest { routes: &queue(handler), ..request(99, at(second)) };
-    (request.token, subject.store().claim_ordered(&request, BESIDE).await.unwrap().rows)
+    let request = ClaimRequest { routes: &queue(handler), ..request(99) };
+    (request.token, subject.store().claim_ordered(&request, BESIDE).at(second).await.unwrap().rows)
 }
 
 /// Turns the first event copy (delivery) that is queued for `handler` into a dead letter, and returns its id.
@@ -105,11 +105,7 @@ pub(super) async fn reject_first(subject: &impl Subject, handler: &str, second: 
 
 /// Purges the rows of `target` that finished before `second` on the test clock.
 pub(super) async fn purge(subject: &impl Subject, target: PurgeTarget, second: i64) -> PurgeReport {
-    subject
-        .store()
-        .purge(&Purge { target, older_than: Duration::ZERO, limit: 99, now: at(second) })
-        .await
-        .unwrap()
+    subject.store().purge(&Purge { target, older_than: Duration::ZERO, limit: 99 }).at(second).await.unwrap()
 }
 
 pub async fn deliveries_of_a_purged_event_hide_no_new_event_with_its_id(subject: &impl Subject) {
@@ -206,7 +202,7 @@ pub async fn rows_behind_a_lost_mark_are_released(subject: &impl Subject) {
         let events: Vec<_> = (1..=count).map(of_key).chain([placed(0).with_ordering_key("other")]).collect();
         let ids = subject.append(&events).await;
         let (token, rows) = claim_events(subject, 99, round * 100).await;
-        subject.store().release_at(ids[1], at(round * 100 + 61)).await.unwrap();
+        subject.store().release(ids[1]).at(round * 100 + 61).await.unwrap();
         let report = mark(subject, token, &rows, &Transition::Dispatched, at(round * 100 + 62)).await;
         assert_eq!((report.marked, report.lost), (2, ids.len() as u64 - 2));
         let (token, rows) = claim_events(subject, 99, round * 100 + 63).await;
@@ -221,13 +217,13 @@ pub async fn each_handler_has_its_own_order_and_dead_letters(subject: &impl Subj
     let mail = reject_first(subject, MAIL, 1).await;
     let sms = reject_first(subject, SMS, 1).await;
     assert_eq!(claim_queue(subject, MAIL, 2).await.1, []);
-    let blocked = store.blocked_keys_at(9, at(2)).await.unwrap();
+    let blocked = store.blocked_keys(9).at(2).await.unwrap();
     let mut heads: Vec<_> =
         blocked.iter().map(|key| (key.head, key.cause, key.followers, key.event.clone())).collect();
     heads.sort_by_key(|(head, ..)| *head != mail);
     assert_eq!(heads, [mail, sms].map(|head| (head, BlockCause::Dead, 2, OrderPlaced::NAME)));
     assert_eq!(blocked[0].key, of_key(1).ordering_key.unwrap());
-    let signals = store.signals_at(at(2)).await.unwrap();
+    let signals = store.signals().at(2).await.unwrap();
     assert_eq!((signals.total(EventSignals::dead_letters), signals.total(EventSignals::unfinished)), (2, 4));
     assert_eq!(signals.handlers.iter().map(HandlerSignals::dead_letters).collect::<Vec<_>>(), [1, 1]);
     assert!(matches!(store.process_again(mail, "ann", None).await, Err(OperateError::State { .. })));
@@ -242,12 +238,12 @@ pub async fn each_handler_has_its_own_order_and_dead_letters(subject: &impl Subj
     mark(subject, token, &rows, &Transition::Deleted, at(3)).await;
     assert_eq!((orders(&rows), orders(&claim_queue(subject, MAIL, 4).await.1)), (vec![1], vec![2, 3]));
     assert_eq!(claim_queue(subject, SMS, 4).await.1, [], "the replay resolves no letter of another handler");
-    store.skip_at(sms, "ann", None, at(5)).await.unwrap();
+    store.skip(sms, "ann", None).at(5).await.unwrap();
     assert_eq!(orders(&claim_queue(subject, SMS, 6).await.1), [2, 3]);
-    let refused = store.skip_at(sms, "ann", None, at(7)).await;
+    let refused = store.skip(sms, "ann", None).at(7).await;
     assert!(matches!(refused, Err(OperateError::State { id, .. }) if id == sms), "{refused:?}");
-    let purge = Purge { target: PurgeTarget::Resolved, older_than: Duration::ZERO, limit: 9, now: at(9) };
-    assert_eq!(store.purge(&purge).await.unwrap().rows, 2);
+    let purge = Purge { target: PurgeTarget::Resolved, older_than: Duration::ZERO, limit: 9 };
+    assert_eq!(store.purge(&purge).at(9).await.unwrap().rows, 2);
 }
 
 pub async fn operators_see_and_page_through_both_tables(subject: &impl Subject) {
@@ -297,15 +293,14 @@ pub async fn a_delivery_of_a_crashed_relay_is_recovered(subject: &impl Subject) 
     mark(subject, token, &rows, &handing(&[MAIL], Transition::Dispatched), at(0)).await;
     let store = subject.store();
     let routes = queue(MAIL);
-    let request = |second| ClaimRequest { routes: &routes, ..request(9, at(second)) };
-    let first = request(1);
-    let lease = [(store.claim(&first).await.unwrap().rows[0].id, first.token)];
-    let renew = async |second| {
-        store.renew(&Renewal { rows: &lease, lease: LEASE, now: at(second) }).await.unwrap().lost
-    };
+    let request = || ClaimRequest { routes: &routes, ..request(9) };
+    let first = request();
+    let lease = [(store.claim(&first).at(1).await.unwrap().rows[0].id, first.token)];
+    let renew =
+        async |second| store.renew(&Renewal { rows: &lease, lease: LEASE }).at(second).await.unwrap().lost;
     assert_eq!(renew(30).await, []);
-    assert_eq!(store.recover(&request(70), BESIDE).await.unwrap().rows, []);
-    let recovered = store.recover(&request(91), BESIDE).await.unwrap().rows;
+    assert_eq!(store.recover(&request(), BESIDE).at(70).await.unwrap().rows, []);
+    let recovered = store.recover(&request(), BESIDE).at(91).await.unwrap().rows;
     assert_eq!((recovered[0].id, recovered[0].crashes), (lease[0].0, 1));
     assert_eq!(renew(92).await, lease);
     assert_eq!(store.unfinished_events().await.unwrap(), BTreeSet::from(routes.clone()));
@@ -314,14 +309,13 @@ pub async fn a_delivery_of_a_crashed_relay_is_recovered(subject: &impl Subject) 
 pub async fn a_dead_delivery_that_may_proceed_blocks_nothing(subject: &impl Subject) {
     handed_over(subject, &[1, 2].map(of_key)).await;
     reject_first(subject, MAIL, 1).await;
-    let request =
-        ClaimRequest { routes: &queue(MAIL), proceed: &["orders.order-placed"], ..request(9, at(2)) };
-    assert_eq!(orders(&subject.store().claim_ordered(&request, BESIDE).await.unwrap().rows), [2]);
+    let request = ClaimRequest { routes: &queue(MAIL), proceed: &["orders.order-placed"], ..request(9) };
+    assert_eq!(orders(&subject.store().claim_ordered(&request, BESIDE).at(2).await.unwrap().rows), [2]);
 }
 
 /// Triggers the store's cleanup of unused per-handler queues and expired entries, through an empty update of the
 /// handler registry. Returns the result of the store's `control` method afterwards.
 pub(super) async fn tidy(subject: &impl Subject, second: i64) -> Control {
-    subject.store().update_registry(&RegistryUpdate { change: &|_| {}, now: at(second) }).await.unwrap();
-    subject.store().control(at(second)).await.unwrap()
+    subject.store().update_registry(&RegistryUpdate { change: &|_| {} }).at(second).await.unwrap();
+    subject.store().control().at(second).await.unwrap()
 }

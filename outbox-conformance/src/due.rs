@@ -4,7 +4,7 @@
 #![allow(missing_docs)] // The names describe the tests.
 
 use super::{
-    BESIDE, at,
+    BESIDE, When, at,
     deliveries::{MAIL, handing, open_queues, queue},
     mark, request,
 };
@@ -29,17 +29,17 @@ async fn poll(subject: &impl Subject, routes: &[EventName], second: i64) -> (Lea
         queue("other.handler")[0].clone(),
         queue(MAIL)[0].clone(),
     ];
-    assert!(store.may_have_due_rows(&all, at(second)).await.unwrap(), "second {second}");
-    assert!(store.may_have_due_rows(routes, at(second)).await.unwrap(), "second {second}");
+    assert!(store.may_have_due_rows(&all).at(second).await.unwrap(), "second {second}");
+    assert!(store.may_have_due_rows(routes).at(second).await.unwrap(), "second {second}");
     let others = (0..MANY_ROUTES).flat_map(|n| {
         [EventName::stored(format!("other.event-{n}"), 1), queue(&format!("other.handler-{n}"))[0].clone()]
     });
     let many: Vec<_> = others.chain(all).collect();
-    assert!(store.may_have_due_rows(&many, at(second)).await.unwrap(), "second {second}");
-    let request = ClaimRequest { routes, ..request(9, at(second)) };
-    let mut rows = store.claim(&request).await.unwrap().rows;
-    rows.extend(store.claim_ordered(&request, BESIDE).await.unwrap().rows);
-    rows.extend(store.recover(&request, BESIDE).await.unwrap().rows);
+    assert!(store.may_have_due_rows(&many).at(second).await.unwrap(), "second {second}");
+    let request = ClaimRequest { routes, ..request(9) };
+    let mut rows = store.claim(&request).at(second).await.unwrap().rows;
+    rows.extend(store.claim_ordered(&request, BESIDE).at(second).await.unwrap().rows);
+    rows.extend(store.recover(&request, BESIDE).at(second).await.unwrap().rows);
     assert_eq!(rows.len(), 1, "second {second}");
     (request.token, rows)
 }
@@ -85,8 +85,8 @@ pub async fn a_test_finds_the_rows_that_wait_in_the_order_of_their_times(subject
         event
     });
     let ids = subject.append(&events).await;
-    let claim = ClaimRequest { lease: Duration::from_secs(450), ..request(1, at(0)) };
-    assert_eq!(store.claim(&claim).await.unwrap().rows.len(), 1);
+    let claim = ClaimRequest { lease: Duration::from_secs(450), ..request(1) };
+    assert_eq!(store.claim(&claim).at(0).await.unwrap().rows.len(), 1);
     store.skip(ids[3], "ann", None).await.unwrap();
     let waiting = async |table, limit| {
         let rows = store.waiting_rows(table, at(1).unwrap_or_default(), limit).await.unwrap();

@@ -2,7 +2,7 @@
 #![allow(missing_docs)] // The names describe the tests.
 
 use super::{
-    at, claim,
+    When, at, claim,
     deliveries::{MAIL, SMS, claim_events, claim_queue, dead, handed_over, of_key, orders, reject_first},
     mark,
 };
@@ -29,10 +29,8 @@ async fn erase(subject: &impl Subject, request: &Erase<'_>) -> (u64, Vec<(RowId,
     (report.events, report.left.iter().map(|row| (row.id, row.reason)).collect())
 }
 
-fn customer(second: i64) -> Erase<'static> {
-    let mut request = Erase::new("customer", "7");
-    request.now = at(second);
-    request
+fn customer() -> Erase<'static> {
+    Erase::new("customer", "7")
 }
 
 async fn dispatched(subject: &impl Subject, events: &[Envelope]) -> Vec<RowId> {
@@ -56,21 +54,21 @@ pub async fn an_aggregate_is_erased_everywhere_once_no_handler_is_owed_its_event
     store.change_effect(&EffectChange { to: Some(&call), ..read }).await.unwrap();
     let (token, held) = claim_queue(subject, SMS, 2).await;
 
-    let mut request = customer(3);
-    let (deleted, mut left) = erase(subject, &request).await;
+    let mut request = customer();
+    let (deleted, mut left) = erase(subject, &request).at(3).await;
     left.sort_by_key(|(id, reason)| (*reason, *id));
     let owed = [(held[0].id, KeptReason::Owed), (waiting, KeptReason::Owed)];
     assert_eq!((deleted, left), (0, [&owed[..], &[(letter, KeptReason::DeadLetter)]].concat()));
     request.delete_dead_letters = true;
     request.delete_scheduled = true;
-    assert_eq!(erase(subject, &request).await, (0, vec![owed[1], owed[0]]));
+    assert_eq!(erase(subject, &request).at(3).await, (0, vec![owed[1], owed[0]]));
     assert!(store.change_effect(&read).await.unwrap().is_some(), "the call isn't over");
 
     mark(subject, token, &held, &Transition::Deleted, at(3)).await;
     request.dry_run = true;
-    assert_eq!((erase(subject, &request).await, subject.rows().await.len()), ((1, vec![owed[1]]), 3));
+    assert_eq!((erase(subject, &request).at(3).await, subject.rows().await.len()), ((1, vec![owed[1]]), 3));
     request.dry_run = false;
-    assert_eq!(erase(subject, &request).await, (1, vec![owed[1]]));
+    assert_eq!(erase(subject, &request).at(3).await, (1, vec![owed[1]]));
     assert_eq!((subject.rows().await.len(), store.all_deliveries().await.unwrap().len()), (2, 1));
     assert_eq!(store.change_effect(&read).await.unwrap(), None);
     assert_eq!(orders(&claim_queue(subject, MAIL, 4).await.1), [2]);
@@ -98,14 +96,13 @@ pub async fn a_store_erases_only_what_the_request_allows_under_its_locks(subject
 
     let messages = events.each_ref().map(|event| event.message_id);
     let store = subject.store();
-    assert_eq!(store.erase_messages(&customer(1), &messages).await.unwrap(), 0);
-    let mut request = customer(100);
+    assert_eq!(store.erase_messages(&customer(), &messages).at(1).await.unwrap(), 0);
+    let mut request = customer();
     request.delete_scheduled = true;
-    assert_eq!(store.erase_messages(&request, &messages).await.unwrap(), 0, "the reminder is due");
-    request.now = at(99);
-    assert_eq!(store.erase_messages(&request, &messages).await.unwrap(), 1);
+    assert_eq!(store.erase_messages(&request, &messages).at(100).await.unwrap(), 0, "the reminder is due");
+    assert_eq!(store.erase_messages(&request, &messages).at(99).await.unwrap(), 1);
     request.delete_dead_letters = true;
-    assert_eq!(store.erase_messages(&request, &messages).await.unwrap(), 1);
+    assert_eq!(store.erase_messages(&request, &messages).at(99).await.unwrap(), 1);
     let left: Vec<_> = subject.rows().await.iter().map(|row| row.envelope.message_id).collect();
     assert_eq!(left, [0, 1, 3, 1].map(|index| messages[index]));
 }
@@ -143,14 +140,14 @@ pub async fn an_erasure_waits_for_owed_events_but_not_behind_a_dead_letter(subje
     let ids = subject.append(&[1, 2, 3].map(|order| of_key(order).with_aggregate("customer", "7"))).await;
     let (token, rows) = claim_events(subject, 9, 0).await;
     mark(subject, token, &rows[..1], &Transition::Dispatched, at(0)).await;
-    let mut request = customer(1);
+    let mut request = customer();
     request.wait = Duration::MAX;
     let relay = async {
         until("the first event is erased", async || subject.rows().await.len() == 2).await;
-        mark(subject, token, &rows[1..2], &dead(), at(1)).await;
-        mark(subject, token, &rows[2..], &Transition::Release, at(1)).await;
+        mark(subject, token, &rows[1..2], &dead(), at(0)).await;
+        mark(subject, token, &rows[2..], &Transition::Release, at(0)).await;
     };
-    let (erased, ()) = tokio::join!(erase(subject, &request), relay);
+    let (erased, ()) = tokio::join!(erase(subject, &request).at(0), relay);
     assert_eq!(erased, (1, vec![(ids[1], KeptReason::DeadLetter), (ids[2], KeptReason::Owed)]));
 }
 
@@ -159,14 +156,14 @@ pub async fn an_erasure_refuses_a_second_tenant_that_appears_while_it_waits(subj
     dispatched(subject, &[of("acme")]).await;
     subject.append(&[of("acme")]).await;
     let (token, rows) = claim(subject, 1, at(0)).await;
-    let mut request = customer(1);
+    let mut request = customer();
     request.wait = Duration::MAX;
     let relay = async {
         until("the first event is erased", async || subject.rows().await.len() == 1).await;
         dispatched(subject, &[of("zeta")]).await;
-        mark(subject, token, &rows, &Transition::Deleted, at(1)).await;
+        mark(subject, token, &rows, &Transition::Deleted, at(0)).await;
     };
-    let (refused, ()) = tokio::join!(subject.store().erase(&request), relay);
+    let (refused, ()) = tokio::join!(subject.store().erase(&request).at(0), relay);
     assert!(matches!(refused, Err(OperateError::Ambiguous { .. })), "{refused:?}");
     assert_eq!(subject.rows().await.len(), 1);
 }

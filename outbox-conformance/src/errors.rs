@@ -2,7 +2,7 @@
 #![allow(missing_docs)] // The names describe the tests.
 
 use super::{
-    at, claim,
+    When, at, claim,
     deliveries::{MAIL, SMS, open_queues},
     mark,
 };
@@ -86,8 +86,8 @@ pub async fn groups_equal_an_independent_count_and_their_searches(subject: &impl
         let transition = Transition::Dead(outcome(&[(MAIL, Terminal, &mail), (SMS, Timeout, &sms)]));
         marks.push(Mark { id: row.id, token, transition, is_replay: false });
     }
-    store.mark(&marks, at(0)).await.unwrap();
-    let handlers = store.signals_at(at(0)).await.unwrap().handlers;
+    store.mark(&marks).at(0).await.unwrap();
+    let handlers = store.signals().at(0).await.unwrap().handlers;
     for (conditions, causes) in [(&[][..], 12), (&[("error", "such order")], 4)] {
         let mut all = filter(conditions);
         all.state = StateFilter::Replayable;

@@ -62,14 +62,14 @@ pub async fn each_header_has_its_own_pause(subject: &impl Subject) {
         store.pause(pause, "ann", None).await.unwrap();
     }
     let mut stored: Vec<_> =
-        store.control(None).await.unwrap().pauses.into_iter().map(|entry| entry.pause).collect();
+        store.control().await.unwrap().pauses.into_iter().map(|entry| entry.pause).collect();
     stored.sort();
     pauses.sort();
     assert_eq!(stored, pauses);
     for pause in &pauses {
         assert!(store.resume(pause).await.unwrap(), "{pause}");
     }
-    assert_eq!(store.control(None).await.unwrap().pauses, []);
+    assert_eq!(store.control().await.unwrap().pauses, []);
 }
 
 async fn catch_up_acme(subject: &impl Subject, handler: &str) -> u64 {

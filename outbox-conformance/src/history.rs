@@ -2,7 +2,7 @@
 #![allow(missing_docs)] // The names describe the tests.
 
 use super::{
-    at, claim,
+    When, at, claim,
     deliveries::{
         MAIL, SMS, claim_events, claim_queue, handed_over, handing, of_key, open_queues, purge, queue,
     },
@@ -67,7 +67,7 @@ pub async fn a_delivery_is_kept_after_a_late_success_until_it_is_purged(subject:
         let others: Vec<_> = histories[1..].iter().map(|other| (&*other.handler, other.outcome)).collect();
         assert_eq!(others, Vec::from_iter((shown != late).then_some((SMS, HandlerOutcome::Waiting))));
     }
-    assert_eq!(store.signals_at(at(6)).await.unwrap().handlers[0].open_deliveries(), 0);
+    assert_eq!(store.signals().at(6).await.unwrap().handlers[0].open_deliveries(), 0);
     assert_eq!(purge(subject, PurgeTarget::Dispatched, 4).await.rows, 2, "the events");
     assert_eq!(purge(subject, PurgeTarget::Dispatched, 6).await.rows, 1, "the delivery");
     assert_eq!(purge(subject, PurgeTarget::History, 6).await.rows, 1, "its failure");
@@ -119,8 +119,8 @@ pub async fn a_scheduled_event_keeps_its_due_time_through_retries_and_hand_overs
         mark(subject, token, &rows, &transition, at(second)).await;
     }
     for (handler, second) in [(MAIL, 130), (MAIL, 140), (SMS, 140)] {
-        let request = ClaimRequest { routes: &queue(handler), ..request(9, at(second)) };
-        let rows = subject.store().claim(&request).await.unwrap().rows;
+        let request = ClaimRequest { routes: &queue(handler), ..request(9) };
+        let rows = subject.store().claim(&request).at(second).await.unwrap().rows;
         check(&rows, handler == MAIL);
         mark(subject, request.token, &rows, &retry(), at(second)).await;
     }
@@ -144,7 +144,7 @@ pub async fn a_handler_selects_the_dead_letters_that_it_is_counted_for(subject: 
         .await;
     }
     mark(subject, token, &rows[3..], &Transition::Dispatched, at(0)).await;
-    let signals = store.signals_at(at(1)).await.unwrap();
+    let signals = store.signals().at(1).await.unwrap();
     for (handler, expected) in signals.handlers.iter().zip([&events[..2], &events[1..3]]) {
         let mut filter = ListFilter::default();
         filter.handler = Some(handler.id.clone());

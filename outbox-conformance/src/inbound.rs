@@ -1,6 +1,6 @@
 //! Received events.
 
-use super::{at, claim, mark};
+use super::{When, at, claim, mark};
 use crate::{
     events::{placed, placed_many},
     subject::Subject,
@@ -116,8 +116,8 @@ async fn store(subject: &impl Subject, events: &[Envelope]) -> u64 {
 async fn purge_placed(subject: &impl Subject) {
     let (token, rows) = claim(subject, 1, at(0)).await;
     mark(subject, token, &rows, &Transition::Dispatched, at(0)).await;
-    let purge = Purge { target: PurgeTarget::Dispatched, older_than: Duration::ZERO, limit: 9, now: at(9) };
-    assert_eq!(subject.store().purge(&purge).await.unwrap().rows, 1);
+    let purge = Purge { target: PurgeTarget::Dispatched, older_than: Duration::ZERO, limit: 9 };
+    assert_eq!(subject.store().purge(&purge).at(9).await.unwrap().rows, 1);
 }
 
 fn named(event: &Envelope, name: &'static str) -> Envelope {

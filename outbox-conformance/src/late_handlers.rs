@@ -2,7 +2,7 @@
 #![allow(missing_docs)] // The names describe the tests.
 
 use crate::{
-    BESIDE, at,
+    BESIDE, When, at,
     events::{OrderPlaced, OrderShipped, placed},
     mark, repeating, request,
     service::{COUNT, Calls, OrderEvent, config, old_build, placed_for, run, run_at, shipped_for},
@@ -82,8 +82,8 @@ pub async fn a_handler_that_was_paused_before_its_deploy_has_had_no_event(subjec
     store.pause(&pause, "ann", None).await.unwrap();
     run(subject, old_build()).await;
     subject.append(&[placed_for("acme", 1)]).await;
-    let request = request(9, at(0));
-    let rows = store.claim_ordered(&request, BESIDE).await.unwrap().rows;
+    let request = request(9);
+    let rows = store.claim_ordered(&request, BESIDE).at(0).await.unwrap().rows;
     run(subject, calls.new_build()).await;
     mark(subject, request.token, &rows, &Transition::Dispatched, None).await;
     run(subject, calls.new_build()).await;
@@ -104,8 +104,8 @@ pub async fn a_catch_up_until_the_deploy_names_the_events_that_the_old_build_had
     subject.append(&[placed_for("acme", 1)]).await;
     run(subject, old_build()).await;
     let claimed = subject.append(&[placed_for("globex", 2), placed_for("initech", 3)]).await;
-    let request = request(9, at(0));
-    let rows = subject.store().claim_ordered(&request, BESIDE).await.unwrap().rows;
+    let request = request(9);
+    let rows = subject.store().claim_ordered(&request, BESIDE).at(0).await.unwrap().rows;
     run(subject, calls.new_build()).await;
     mark(subject, request.token, &rows[..1], &Transition::Dispatched, None).await;
     subject.append(&[placed_for("acme", 4)]).await;
@@ -129,9 +129,9 @@ pub async fn a_catch_up_names_the_events_that_the_old_build_is_still_running(sub
     subject.append(&[placed_for("globex", 1)]).await;
     run(subject, old_build()).await;
     let claimed = subject.append(&[placed(2).with_header("tenant", "acme"), placed_for("acme", 3)]).await;
-    let request = request(9, at(0));
-    store.claim(&request).await.unwrap();
-    let ordered = store.claim_ordered(&request, BESIDE).await.unwrap().rows;
+    let request = request(9);
+    store.claim(&request).at(0).await.unwrap();
+    let ordered = store.claim_ordered(&request, BESIDE).at(0).await.unwrap().rows;
     run(subject, calls.new_build()).await;
     let mut of_tenant = everything();
     of_tenant.header = Some(&acme);
@@ -143,7 +143,7 @@ pub async fn a_catch_up_names_the_events_that_the_old_build_is_still_running(sub
     assert!(catch_up(subject, of_tenant).await.unwrap().is_complete());
     let mut job = Job::new(COUNT, DateTime::UNIX_EPOCH, "ann");
     (job.header, job.skips_repeats) = (Some(acme), true);
-    let mut step = Step::new(job, &store.control(None).await.unwrap(), None);
+    let mut step = Step::new(job, &store.control().await.unwrap());
     store.catch_up_step(&mut step).await.unwrap();
     assert_eq!((step.reached, step.job.left_out), (Reached::EndOfRound, 1));
     mark(subject, request.token, &ordered, &Transition::Dispatched, None).await;
@@ -180,7 +180,7 @@ pub async fn a_delivery_whose_transaction_has_committed_counts_as_a_repeat(subje
     let calls = deploy_after_two(subject).await;
     queue(subject, &calls, &[placed_for("acme", 3)]).await;
     let routes = [EventName::stored(queue_name(COUNT, OrderPlaced::EVENT_TYPE), 1)];
-    let request = ClaimRequest { routes: &routes, ..request(9, None) };
+    let request = ClaimRequest { routes: &routes, ..request(9) };
     let rows = subject.store().claim_ordered(&request, BESIDE).await.unwrap().rows;
     mark(subject, request.token, &rows, &committed_without_mark(), None).await;
     assert_eq!(count(subject, everything()).await.repeats.count, 1);
@@ -198,15 +198,15 @@ pub async fn a_pass_finishes_an_abandoned_catch_up_without_repeats(subject: &imp
     let mut job = Job::new(COUNT, DateTime::UNIX_EPOCH, "ann");
     job.skips_repeats = true;
     subject.append(&[placed_for("acme", 3)]).await;
-    let control = store.control(None).await.unwrap();
-    let mut step = Step::new(job, &control, Some(control.at));
+    let control = store.control().await.unwrap();
+    let mut step = Step::new(job, &control);
     step.only_stores = true;
-    store.catch_up_step(&mut step).await.unwrap();
-    run_at(subject, calls.new_build(), step.now).await;
+    store.catch_up_step(&mut step).when(control.at).await.unwrap();
+    run_at(subject, calls.new_build(), Some(control.at)).await;
     let mut relay = TestRelay::new(store.clone(), calls.new_build().build().unwrap()).with_config(config());
     relay.advance(Duration::from_mins(1));
     relay.drain().await.assert_all_dispatched();
-    assert_eq!((calls.take(), store.control(None).await.unwrap().catch_ups), (vec![3, 1, 2], vec![]));
+    assert_eq!((calls.take(), store.control().await.unwrap().catch_ups), (vec![3, 1, 2], vec![]));
 }
 
 pub async fn a_handler_that_was_retired_and_is_back_may_have_had_the_earlier_events(subject: &impl Subject) {
@@ -231,13 +231,13 @@ async fn catch_up_slowly(
     let store = subject.store();
     // It opens the handler's queue.
     catch_up(subject, repeating(COUNT, at(0).unwrap())).await.unwrap();
-    let mut step = Step::new(job, &store.control(None).await.unwrap(), None);
+    let mut step = Step::new(job, &store.control().await.unwrap());
     step.rows = 1;
     loop {
-        step.now = Some(store.control(None).await.unwrap().at);
-        store.catch_up_step(&mut step).await.unwrap();
+        let now = Some(store.control().await.unwrap().at);
+        store.catch_up_step(&mut step).when(now).await.unwrap();
         match step.reached {
-            Reached::Row | Reached::EndOfRound => run_at(subject, build(), step.now).await,
+            Reached::Row | Reached::EndOfRound => run_at(subject, build(), now).await,
             Reached::End => break,
             Reached::TakenOver => panic!("the relay has taken over a catch-up that makes progress"),
         }
@@ -312,7 +312,7 @@ pub async fn an_event_for_other_receivers_keeps_no_earlier_one_from_a_handler(su
     let others = addressed(2, &["audit.record", "sales.count-all"]);
     let events = [placed_for("acme", 1), others, addressed(3, &["audit.record", COUNT])];
     let ids = subject.append(&events).await;
-    let request = request(9, None);
+    let request = request(9);
     let rows = subject.store().claim_ordered(&request, BESIDE).await.unwrap().rows;
     let first = [(events[0].ordering_key.clone().unwrap(), ids[0])];
     for row in [2, 1] {
@@ -334,7 +334,7 @@ pub async fn a_crash_gives_a_handler_no_added_event_after_a_later_one(subject: &
     let [recorded, committed, untouched] = [events("a", 11), events("b", 21), events("c", 31)];
     subject.append(&[recorded.clone(), committed.clone(), untouched].concat()).await;
     let routes = [OrderPlaced::NAME, OrderShipped::NAME];
-    let request = ClaimRequest { routes: &routes, ..request(99, None) };
+    let request = ClaimRequest { routes: &routes, ..request(99) };
     let mut rows = store.claim_ordered(&request, BESIDE).await.unwrap().rows;
     assert_eq!(rows.len(), 9);
 

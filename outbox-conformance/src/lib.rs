@@ -1,7 +1,7 @@
 //! The tests that every store of the outbox must pass. `docs/write-a-store.md` in the repository describes how to write a store.
 //!
 //! Implement [`subject::Subject`] for your store, and let [`each_case`] generate a test for each case. A case needs an empty store,
-//! and panics if it fails. The cases pin the time, so they don't wait for leases or retries.
+//! and panics if it fails. The cases set the time, so they don't wait for leases or retries.
 //!
 //! ```
 //! use outbox_conformance::subject::Memory;
@@ -72,6 +72,7 @@ use outbox_core::{
     observe::ClaimedRow,
     operate::CatchUp,
     spi::{Announcement, ClaimRequest, Claimed, LeaseToken, Mark, MarkReport, Recovery, Transition},
+    testing::with_clock_at,
 };
 use std::{sync::LazyLock, time::Duration};
 
@@ -93,8 +94,29 @@ pub fn at(seconds: i64) -> Option<DateTime<Utc>> {
     Some(start + TimeDelta::seconds(seconds))
 }
 
+/// Runs a call of a store or a relay while the test clock stands still. That applies to all tasks of the test.
+pub trait When: Future + Sized {
+    /// Stops the clock at `time`. With `None`, it goes on as before.
+    fn when(self, time: impl Into<Option<Time>>) -> impl Future<Output = Self::Output> {
+        let (call, time) = (Box::pin(self), time.into());
+        async move {
+            match time {
+                Some(time) => with_clock_at(time, call).await,
+                None => call.await,
+            }
+        }
+    }
+
+    /// Stops the clock at [`at(second)`](at).
+    fn at(self, second: i64) -> impl Future<Output = Self::Output> {
+        self.when(at(second))
+    }
+}
+
+impl<F: Future> When for F {}
+
 /// Returns a request to claim up to `limit` [`OrderPlaced`] events, with a new lease token.
-pub fn request(limit: u32, now: Option<DateTime<Utc>>) -> ClaimRequest<'static> {
+pub fn request(limit: u32) -> ClaimRequest<'static> {
     ClaimRequest {
         claimed_by: "relay-1",
         token: LeaseToken::new(),
@@ -106,7 +128,6 @@ pub fn request(limit: u32, now: Option<DateTime<Utc>>) -> ClaimRequest<'static> 
         routes: &ROUTES,
         proceed: &[],
         since: None,
-        now,
     }
 }
 
@@ -119,8 +140,8 @@ pub const BESIDE: Recovery = Recovery::Beside { slots: 100, single: true };
 ///
 /// If the store fails.
 pub async fn recover(subject: &impl Subject, recovery: Recovery, second: i64) -> (LeaseToken, Claimed) {
-    let request = request(10, at(second));
-    (request.token, subject.store().recover(&request, recovery).await.unwrap())
+    let request = request(10);
+    (request.token, subject.store().recover(&request, recovery).at(second).await.unwrap())
 }
 
 /// Claims up to `limit` unordered [`OrderPlaced`] rows, and returns them with their lease token.
@@ -133,8 +154,8 @@ pub async fn claim(
     limit: u32,
     now: Option<DateTime<Utc>>,
 ) -> (LeaseToken, Vec<ClaimedRow>) {
-    let request = request(limit, now);
-    (request.token, subject.store().claim(&request).await.unwrap().rows)
+    let request = request(limit);
+    (request.token, subject.store().claim(&request).when(now).await.unwrap().rows)
 }
 
 /// Applies the state change `transition` to all `rows`, which were claimed under the lease `token`.
@@ -156,7 +177,7 @@ pub async fn mark(
         is_replay: row.replay > 0,
     };
     let marks: Vec<_> = rows.iter().map(mark).collect();
-    subject.store().mark(&marks, now).await.unwrap()
+    subject.store().mark(&marks).when(now).await.unwrap()
 }
 
 /// Returns a request to give a handler the events since a time, also those that it has had.
@@ -188,7 +209,6 @@ pub async fn run_program(store: &impl OutboxStore, program: &str, handler: &str)
         proceed: &[],
         lasts: Duration::ZERO,
         is_new: true,
-        now: None,
     };
     store.announce(&announcement).await.unwrap();
 }

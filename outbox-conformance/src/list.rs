@@ -1,7 +1,7 @@
 //! Lists of rows, their filters and pages, and replay plans.
 #![allow(missing_docs)] // The names describe the tests.
 
-use super::{BESIDE, LEASE, at, claim, mark, request};
+use super::{BESIDE, LEASE, When, at, claim, mark, request};
 use crate::{
     events::{placed, placed_many},
     subject::Subject,
@@ -109,8 +109,8 @@ pub async fn skipped_rows_are_found_with_their_operators(subject: &impl Subject)
     for (now, purged) in [(at(0), 0), (at(10_000), 1)] {
         let target = PurgeTarget::Dispatched;
         let older_than = Duration::from_secs(5_000);
-        let purge = Purge { target, older_than, limit: 100, now };
-        assert_eq!(subject.store().purge(&purge).await.unwrap().rows, purged);
+        let purge = Purge { target, older_than, limit: 100 };
+        assert_eq!(subject.store().purge(&purge).when(now).await.unwrap().rows, purged);
         let skipped = filter(|filter| filter.state = StateFilter::Skipped);
         let page = subject.store().list(&ListRequest::new(&skipped)).await.unwrap();
         let by: Vec<_> = page.rows.iter().map(|row| (row.id, row.operated_by.as_deref().unwrap())).collect();
@@ -158,7 +158,7 @@ pub async fn every_condition_narrows_what_is_found(subject: &impl Subject) {
     let young = filter(|filter| filter.newer_than = Some(at_hours(1)));
     let old = filter(|filter| filter.older_than = Some(at_hours(1)));
     for (of, expected) in [(&young, 0), (&old, 3)] {
-        let request = ListRequest { now: at(0), ..ListRequest::new(of) };
+        let request = ListRequest { as_of: at(0), ..ListRequest::new(of) };
         assert_eq!(subject.store().list(&request).await.unwrap().rows.len(), expected);
     }
     assert_eq!(found(subject, &young).await, ids);
@@ -261,7 +261,7 @@ pub async fn a_plan_replays_only_its_rows_and_checks_each(subject: &impl Subject
     let rest = ReplayPlan::find_after(store, Some(ids[0]), &timeouts, 9).await.unwrap();
     assert_eq!(rest.rows(), &plan.rows()[1..]);
 
-    store.skip_at(ids[2], "bob", None, at(1)).await.unwrap();
+    store.skip(ids[2], "bob", None).at(1).await.unwrap();
     let late = dead(subject, ErrorClass::Timeout).await;
     let refused = plan.clone().execute(store, "", None).await;
     assert!(matches!(refused, Err(OperateError::Text { .. })), "{refused:?}");
@@ -283,10 +283,10 @@ pub async fn rows_are_listed_by_what_they_wait_for(subject: &impl Subject) {
     let retry = |outcome| Transition::Retry { delay: Duration::from_secs(100), outcome };
     mark(subject, token, &rows[..1], &retry(failed(ErrorClass::Timeout)), at(0)).await;
     mark(subject, token, &rows[1..], &retry(AttemptOutcome::default()), at(0)).await;
-    let first = request(1, at(0));
-    let found = subject.store().claim_ordered(&first, BESIDE).await.unwrap().rows;
+    let first = request(1);
+    let found = subject.store().claim_ordered(&first, BESIDE).at(0).await.unwrap().rows;
     mark(subject, first.token, &found, &Transition::Dead(failed(ErrorClass::Terminal)), at(0)).await;
-    assert_eq!(subject.store().claim_ordered(&request(1, at(0)), BESIDE).await.unwrap().rows, []);
+    assert_eq!(subject.store().claim_ordered(&request(1), BESIDE).at(0).await.unwrap().rows, []);
     for (state, expected) in [
         (StateFilter::Expired, vec![ids[0]]),
         (StateFilter::Retrying, vec![others[0]]),
@@ -297,7 +297,7 @@ pub async fn rows_are_listed_by_what_they_wait_for(subject: &impl Subject) {
     ] {
         for newest_first in [false, true] {
             let of = filter(|filter| filter.state = state);
-            let request = ListRequest { now: at(0), newest_first, ..ListRequest::new(&of) };
+            let request = ListRequest { as_of: at(0), newest_first, ..ListRequest::new(&of) };
             let page = subject.store().list(&request).await.unwrap();
             let mut ids: Vec<_> = page.rows.iter().map(|row| row.id).collect();
             ids.sort();

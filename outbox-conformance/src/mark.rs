@@ -1,7 +1,7 @@
 //! Marks: the results of deliveries.
 #![allow(missing_docs)] // The names describe the tests.
 
-use super::{BESIDE, at, claim, mark, recover, request};
+use super::{BESIDE, When, at, claim, mark, recover, request};
 use crate::{
     events::{CodeRequested, placed, placed_many, route},
     subject::Subject,
@@ -105,8 +105,8 @@ pub async fn an_event_that_is_too_late_is_resolved_without_an_operator(subject: 
     let routes = [route::<CodeRequested>()];
     let mut left = Vec::new();
     for (second, transition) in [(400, Transition::Release), (1_000, Transition::TooLate)] {
-        let request = ClaimRequest { routes: &routes, ..request(9, at(second)) };
-        let rows = subject.store().claim(&request).await.unwrap().rows;
+        let request = ClaimRequest { routes: &routes, ..request(9) };
+        let rows = subject.store().claim(&request).at(second).await.unwrap().rows;
         left.extend(rows[0].time_left);
         assert_eq!(mark(subject, request.token, &rows, &transition, at(second)).await.marked, 1);
     }
@@ -116,7 +116,7 @@ pub async fn an_event_that_is_too_late_is_resolved_without_an_operator(subject: 
     assert_eq!((row.status, row.attempts, row.lease), (Status::Dead, 0, None));
     assert_eq!((row.finished_at, row.resolved_at, row.give_up_at), (at(1_000), at(1_000), at(1_000)));
     assert_eq!(row.last_error, Some((ErrorClass::TooLate, TOO_LATE.to_owned())));
-    let signals = subject.store().signals_at(at(1_000)).await.unwrap();
+    let signals = subject.store().signals().at(1_000).await.unwrap();
     assert_eq!(signals.total(outbox_core::operate::EventSignals::dead_letters), 0);
     assert_eq!(claim(subject, 9, at(1_000)).await.1[0].time_left, None);
 }
@@ -168,11 +168,11 @@ pub async fn marks_of_several_claims_and_kinds_are_written_together(subject: &im
             is_replay: false,
         }));
     }
-    assert_eq!(subject.store().mark(&marks, at(1)).await.unwrap(), MarkReport { marked: 6, lost: 0 });
+    assert_eq!(subject.store().mark(&marks).at(1).await.unwrap(), MarkReport { marked: 6, lost: 0 });
     let mut statuses = Vec::new();
     for envelope in &envelopes {
         statuses.push(subject.row(envelope).await.status);
     }
     assert_eq!(statuses, [Status::Dispatched, Status::Pending, Status::Dead].repeat(2));
-    assert_eq!(subject.store().mark(&[], at(1)).await.unwrap(), MarkReport::default());
+    assert_eq!(subject.store().mark(&[]).at(1).await.unwrap(), MarkReport::default());
 }

@@ -1,7 +1,7 @@
 //! The actions of operators: each changes only rows in a state that allows it.
 #![allow(missing_docs)] // The names describe the tests.
 
-use super::{BESIDE, at, claim, mark, recover};
+use super::{BESIDE, When, at, claim, mark, recover};
 use crate::{events::placed, subject::Subject};
 use outbox_core::{
     Envelope, ErrorClass, OutboxOperator, OutboxRow, OutboxStore, RowId, Status,
@@ -78,11 +78,11 @@ pub async fn processing_again_makes_a_new_event_that_the_old_one_caused(subject:
 pub async fn processing_a_dead_letter_again_lets_its_key_continue(subject: &impl Subject) {
     let ordered = [1, 2].map(|order| placed(order).with_ordering_key("a key"));
     let ids = subject.append(&ordered).await;
-    let request = super::request(1, at(0));
-    let rows = subject.store().claim_ordered(&request, BESIDE).await.unwrap().rows;
+    let request = super::request(1);
+    let rows = subject.store().claim_ordered(&request, BESIDE).at(0).await.unwrap().rows;
     mark(subject, request.token, &rows, &refused(), at(0)).await;
     let new = subject.store().process_again(ids[0], "ann", None).await.unwrap();
-    let rows = subject.store().claim_ordered(&super::request(9, at(1)), BESIDE).await.unwrap().rows;
+    let rows = subject.store().claim_ordered(&super::request(9), BESIDE).at(1).await.unwrap().rows;
     assert_eq!(super::ids(&rows), [ids[1], new], "a new event is the last one of its key");
 }
 
@@ -111,7 +111,7 @@ pub async fn a_skip_keeps_who_replayed_the_row(subject: &impl Subject) {
     let (_, id) = dead(subject).await;
     let replay = subject.store().replay(id, "ann", Some("it works again")).await.unwrap();
     finish(subject, &refused(), 1).await;
-    subject.store().skip_at(replay, "bob", Some("cancelled"), at(2)).await.unwrap();
+    subject.store().skip(replay, "bob", Some("cancelled")).at(2).await.unwrap();
     let reason = Some("cancelled (before that, ann: it works again)".to_owned());
     assert_eq!(subject.row_by_id(replay).await.operated, Some(OperatorAction { by: "bob".into(), reason }));
 }
@@ -145,7 +145,7 @@ pub async fn replays_at_the_same_instant_make_one_row(subject: &impl Subject) {
 pub async fn a_skipped_row_is_resolved_with_those_that_it_replays(subject: &impl Subject) {
     let (_, id) = dead(subject).await;
     let new = subject.store().replay(id, "ann", Some("fixed")).await.unwrap();
-    subject.store().skip_at(new, "ann", Some("not worth it"), at(5)).await.unwrap();
+    subject.store().skip(new, "ann", Some("not worth it")).at(5).await.unwrap();
     assert_eq!(subject.row_by_id(id).await.resolved_at, at(5));
     assert_eq!(claim(subject, 9, at(6)).await.1, []);
 }
@@ -153,7 +153,7 @@ pub async fn a_skipped_row_is_resolved_with_those_that_it_replays(subject: &impl
 pub async fn a_pending_row_that_is_skipped_is_a_resolved_dead_letter(subject: &impl Subject) {
     let envelope = placed(1);
     let id = subject.append(std::slice::from_ref(&envelope)).await[0];
-    subject.store().skip_at(id, "ann", None, at(5)).await.unwrap();
+    subject.store().skip(id, "ann", None).at(5).await.unwrap();
     let row = subject.row(&envelope).await;
     assert_eq!((row.status, row.finished_at, row.resolved_at), (Status::Dead, at(5), at(5)));
     assert_eq!(row.last_error, Some((ErrorClass::Skipped, SKIPPED.to_owned())));
@@ -166,7 +166,7 @@ pub async fn a_row_in_backoff_can_be_made_due(subject: &impl Subject) {
     let later = Transition::Retry { delay: Duration::from_hours(1), outcome: AttemptOutcome::default() };
     finish(subject, &later, 0).await;
     assert_eq!(claim(subject, 1, at(1)).await.1, []);
-    subject.store().retry_now_at(id, at(1)).await.unwrap();
+    subject.store().retry_now(id).at(1).await.unwrap();
     assert_eq!(subject.row(&envelope).await.available_at, at(1).unwrap());
     assert_eq!(claim(subject, 1, at(1)).await.1[0].attempts, 2);
 }
@@ -175,10 +175,10 @@ pub async fn a_row_is_released_only_once_its_lease_has_expired(subject: &impl Su
     let envelope = placed(1);
     let id = subject.append(std::slice::from_ref(&envelope)).await[0];
     claim(subject, 1, at(0)).await;
-    let live = subject.store().release_at(id, at(59)).await;
+    let live = subject.store().release(id).at(59).await;
     assert!(matches!(live, Err(OperateError::State { status: Status::Claimed, .. })), "{live:?}");
     assert!(subject.row(&envelope).await.lease.is_some());
-    subject.store().release_at(id, at(60)).await.unwrap();
+    subject.store().release(id).at(60).await.unwrap();
     let row = subject.row(&envelope).await;
     assert_eq!((row.status, row.attempts, row.claims, row.lease), (Status::Pending, 1, 1, None));
     let history = subject.history().await;
@@ -213,7 +213,7 @@ async fn row_in_state(subject: &impl Subject, name: &str) -> RowId {
                     Transition::Retry { delay: Duration::from_hours(9), outcome: AttemptOutcome::default() };
                 assert_eq!(finish(subject, &later, 1).await, new);
             }
-            "skipped" => subject.store().skip_at(id, "ann", None, at(1)).await.unwrap(),
+            "skipped" => subject.store().skip(id, "ann", None).at(1).await.unwrap(),
             _ => {}
         }
         return id;
@@ -235,9 +235,9 @@ async fn operate(subject: &impl Subject, verb: &str, id: RowId) -> Result<(), Op
     match verb {
         "replay" => store.replay(id, "ann", Some("fixed")).await.map(drop),
         "process-again" => store.process_again(id, "ann", None).await.map(drop),
-        "skip" => store.skip_at(id, "ann", None, at(100)).await,
-        "retry-now" => store.retry_now_at(id, at(100)).await,
-        _ => store.release_at(id, at(100)).await,
+        "skip" => store.skip(id, "ann", None).at(100).await,
+        "retry-now" => store.retry_now(id).at(100).await,
+        _ => store.release(id).at(100).await,
     }
 }
 

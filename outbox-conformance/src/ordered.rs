@@ -1,7 +1,7 @@
 //! Claims of ordered rows, and the causes that block a key.
 #![allow(missing_docs)] // The names describe the tests.
 
-use super::{BESIDE, at, ids, mark, request};
+use super::{BESIDE, When, at, ids, mark, request};
 use crate::{events::placed, subject::Subject};
 use outbox_core::{
     Envelope, ErrorClass, MessageId, OutboxOperator, OutboxStore, RowId, Status,
@@ -26,8 +26,8 @@ async fn claim_with(
     recovery: Recovery,
     second: i64,
 ) -> (LeaseToken, Claimed) {
-    let request = request(limit, at(second));
-    (request.token, subject.store().claim_ordered(&request, recovery).await.unwrap())
+    let request = request(limit);
+    (request.token, subject.store().claim_ordered(&request, recovery).at(second).await.unwrap())
 }
 
 async fn claim(subject: &impl Subject, limit: u32, second: i64) -> (LeaseToken, Vec<ClaimedRow>) {
@@ -119,7 +119,7 @@ pub async fn rows_behind_a_new_claim_keep_their_turns(subject: &impl Subject) {
     assert_eq!(keys(&claim(subject, 9, 0).await.1), [""; 0]);
     let mut filter = ListFilter::default();
     filter.state = StateFilter::Blocked;
-    let request = ListRequest { now: at(0), ..ListRequest::new(&filter) };
+    let request = ListRequest { as_of: at(0), ..ListRequest::new(&filter) };
     assert_eq!(subject.store().list(&request).await.unwrap().rows, []);
 }
 
@@ -154,7 +154,7 @@ pub async fn a_row_that_no_relay_reads_blocks_its_key_and_no_other(subject: &imp
     mark(subject, token, &claimed, &Transition::Dispatched, at(0)).await;
     assert_eq!(claim(subject, 10, 0).await.1, []);
     assert_eq!(subject.row(&unknown).await.attempts, 0);
-    subject.store().skip_at(id(subject, &unknown).await, "ann", None, at(1)).await.unwrap();
+    subject.store().skip(id(subject, &unknown).await, "ann", None).at(1).await.unwrap();
     assert_eq!(keys(&claim(subject, 10, 1).await.1), ["a"]);
 }
 
@@ -164,7 +164,7 @@ pub async fn a_dead_letter_holds_up_its_key_until_it_is_skipped(subject: &impl S
     mark(subject, token, &first[..1], &dead(), at(0)).await;
     mark(subject, token, &first[1..], &Transition::Release, at(0)).await;
     assert_eq!(keys(&claim(subject, 10, 9).await.1), ["b"]);
-    subject.store().skip_at(first[0].id, "ann", None, at(9)).await.unwrap();
+    subject.store().skip(first[0].id, "ann", None).at(9).await.unwrap();
     assert_eq!(ids(&claim(subject, 10, 9).await.1), [id(subject, &rows[1]).await]);
 }
 
@@ -191,8 +191,8 @@ pub async fn a_dead_letter_of_an_event_that_proceeds_holds_up_nothing(subject: &
     mark(subject, token, &first, &dead(), at(0)).await;
     assert_eq!(claim(subject, 10, 1).await.1, []);
     // A newer relay can announce that the event proceeds. It finds the key within ten minutes.
-    let claim = ClaimRequest { proceed: &["orders.order-placed"], ..request(10, at(601)) };
-    let found = subject.store().claim_ordered(&claim, BESIDE).await.unwrap();
+    let claim = ClaimRequest { proceed: &["orders.order-placed"], ..request(10) };
+    let found = subject.store().claim_ordered(&claim, BESIDE).at(601).await.unwrap();
     assert_eq!(keys(&found.rows), ["a"]);
 }
 
@@ -226,7 +226,7 @@ pub async fn a_row_that_kills_its_relay_runs_alone_and_then_blocks_its_key(subje
     assert_eq!((ids(&found.rows), found.rows[0].crashes), (ids(&alone.rows), 4));
     mark(subject, token, &found.rows, &super::deliveries::dead(), at(400)).await;
     assert_eq!(claim(subject, 9, 401).await.1, []);
-    subject.store().skip_at(alone.rows[0].id, "ann", None, at(402)).await.unwrap();
+    subject.store().skip(alone.rows[0].id, "ann", None).at(402).await.unwrap();
     assert_eq!(ids(&claim(subject, 9, 402).await.1), [id(subject, &rows[1]).await]);
 }
 
@@ -257,7 +257,7 @@ pub async fn ordered_claims_at_the_same_instant_share_no_row_and_leave_no_gap(su
         claims.spawn(async move {
             let mut claimed = Vec::new();
             for _ in 0..10 {
-                claimed.extend(store.claim_ordered(&request(7, at(0)), BESIDE).await.unwrap().rows);
+                claimed.extend(store.claim_ordered(&request(7), BESIDE).at(0).await.unwrap().rows);
             }
             claimed
         });
@@ -287,7 +287,7 @@ pub async fn keys_that_wait_are_listed_with_their_cause(subject: &impl Subject) 
     mark(subject, token, &claimed[1..2], &later(100), at(7)).await;
     subject.append(&[unknown.clone().with_ordering_key("unknown")]).await;
     let blocked = async |second| {
-        let blocked = subject.store().blocked_keys_at(9, at(second)).await.unwrap();
+        let blocked = subject.store().blocked_keys(9).at(second).await.unwrap();
         blocked.into_iter().map(|key| (key.key, key.head, key.cause, key.followers)).collect::<Vec<_>>()
     };
     let dead = ("=dead".to_owned(), id(subject, &rows[0]).await, BlockCause::Dead, 2);
@@ -306,14 +306,13 @@ pub async fn keys_that_wait_are_listed_with_their_cause(subject: &impl Subject) 
         proceed: &[],
         lasts,
         is_new: true,
-        now: at(0),
     };
-    subject.store().announce(&announcement).await.unwrap();
+    subject.store().announce(&announcement).at(0).await.unwrap();
     assert_eq!(blocked(8).await, [dead.clone(), backoff, unroutable.clone()]);
     assert_eq!(blocked(107).await, [dead, unroutable.clone()]);
-    let since = subject.store().blocked_keys_at(1, at(8)).await.unwrap()[0].since;
+    let since = subject.store().blocked_keys(1).at(8).await.unwrap()[0].since;
     assert_eq!(Some(since), at(7), "a dead letter blocks its key since it died");
-    subject.store().skip_at(claimed[0].id, "ann", None, at(9)).await.unwrap();
+    subject.store().skip(claimed[0].id, "ann", None).at(9).await.unwrap();
     assert_eq!(blocked(107).await, [unroutable]);
 }
 
@@ -323,7 +322,7 @@ pub async fn a_key_names_the_newest_copy_of_its_dead_letter(subject: &impl Subje
     mark(subject, token, &claimed, &dead(), at(1)).await;
     let first = claimed[0].id;
     let blocked = async || {
-        let keys = subject.store().blocked_keys_at(9, at(9)).await.unwrap();
+        let keys = subject.store().blocked_keys(9).at(9).await.unwrap();
         keys.into_iter().map(|key| (key.head, key.newest, key.cause, key.followers)).collect::<Vec<_>>()
     };
     assert_eq!(blocked().await, [(first, first, BlockCause::Dead, 1)]);
@@ -334,7 +333,7 @@ pub async fn a_key_names_the_newest_copy_of_its_dead_letter(subject: &impl Subje
     assert_eq!(blocked().await, [(first, replay, BlockCause::Replaying, 1)]);
     mark(subject, token, &claimed, &dead(), at(3)).await;
     assert_eq!(blocked().await, [(first, replay, BlockCause::Dead, 1)]);
-    subject.store().skip_at(replay, "ann", None, at(4)).await.unwrap();
+    subject.store().skip(replay, "ann", None).at(4).await.unwrap();
     assert_eq!(blocked().await, []);
 }
 
@@ -345,8 +344,8 @@ pub async fn rows_behind_a_key_are_counted_up_to_a_limit(subject: &impl Subject)
     mark(subject, token, &claimed, &dead(), at(0)).await;
     let counted = async |more: usize| {
         store(subject, &vec!["dead"; more]).await;
-        let blocked = subject.store().blocked_keys_at(9, at(1)).await.unwrap();
-        let all = subject.store().signals_at(at(1)).await.unwrap().blocked;
+        let blocked = subject.store().blocked_keys(9).at(1).await.unwrap();
+        let all = subject.store().signals().at(1).await.unwrap().blocked;
         assert_eq!((blocked[0].followers, blocked[0].is_counted()), (all.followers, all.is_complete));
         (all.followers, all.is_complete)
     };

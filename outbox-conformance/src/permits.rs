@@ -1,6 +1,6 @@
 //! Permits for rate-limited handlers.
 
-use super::at;
+use super::When;
 use crate::subject::Subject;
 use outbox_core::{
     OutboxStore,
@@ -11,7 +11,7 @@ use std::time::Duration;
 /// Requests `wanted` permits from a token bucket that gains one permit every ten seconds and holds up to five.
 async fn take(subject: &impl Subject, handler: &str, wanted: u32, second: i64) -> Permits {
     let rate = Rate::new(100, Duration::from_secs(1_000));
-    subject.store().take_permits(&PermitRequest { handler, rate, wanted, now: at(second) }).await.unwrap()
+    subject.store().take_permits(&PermitRequest { handler, rate, wanted }).at(second).await.unwrap()
 }
 
 /// Checks that each handler has its own token bucket, and that a request for zero permits consumes none.

@@ -2,7 +2,7 @@
 #![allow(missing_docs)] // The names describe the tests.
 
 use super::{
-    BESIDE, at, claim,
+    BESIDE, When, at, claim,
     deliveries::{claim_queue, orders},
     mark, request,
 };
@@ -31,19 +31,18 @@ async fn announce(subject: &impl Subject) {
         proceed: &[],
         lasts: Duration::from_hours(1),
         is_new: true,
-        now: at(0),
     };
-    subject.store().announce(&announcement).await.unwrap();
+    subject.store().announce(&announcement).at(0).await.unwrap();
 }
 
-fn again(now: i64) -> PublishAgain<'static> {
-    PublishAgain { limit: 10, now: at(now), ..PublishAgain::new("broker.orders", at(0).unwrap()) }
+fn again() -> PublishAgain<'static> {
+    PublishAgain { limit: 10, ..PublishAgain::new("broker.orders", at(0).unwrap()) }
 }
 
 /// Claims the due ordered rows, marks the first with `transition` and returns it, and releases the others.
 async fn finish_first(subject: &impl Subject, transition: &Transition, second: i64) -> ClaimedRow {
-    let request = request(9, at(second));
-    let mut rows = subject.store().claim_ordered(&request, BESIDE).await.unwrap().rows;
+    let request = request(9);
+    let mut rows = subject.store().claim_ordered(&request, BESIDE).at(second).await.unwrap().rows;
     mark(subject, request.token, &rows[1..], &Transition::Release, at(second)).await;
     mark(subject, request.token, &rows[..1], transition, at(second)).await;
     rows.remove(0)
@@ -63,7 +62,7 @@ pub async fn delivered_events_are_published_again_in_the_order_of_their_key(subj
     }
     subject.append(&[of_key(4)]).await;
     let before = subject.row_by_id(rows[1]).await;
-    assert_eq!(subject.store().publish_again(&again(5), "ann", Some("topic lost")).await.unwrap(), 3);
+    assert_eq!(subject.store().publish_again(&again(), "ann", Some("topic lost")).at(5).await.unwrap(), 3);
     let (_, claimed) = claim_queue(subject, "broker.orders", 5).await;
     assert_eq!(orders(&claimed), [1, 2, 3], "also the event that a replay has delivered");
     assert_eq!(
@@ -90,39 +89,43 @@ pub async fn delivered_events_can_be_published_again_in_parts(subject: &impl Sub
         deliver_one(second).await;
     }
     for second in [1, 2] {
-        let part = PublishAgain { since: at(second).unwrap(), until: at(second), ..again(10 + second) };
-        assert_eq!(subject.store().publish_again(&part, "ann", None).await.unwrap(), 1, "{part:?}");
+        let part = PublishAgain { since: at(second).unwrap(), until: at(second), ..again() };
+        assert_eq!(
+            subject.store().publish_again(&part, "ann", None).at(10 + second).await.unwrap(),
+            1,
+            "{part:?}"
+        );
     }
 }
 
 pub async fn only_delivered_events_of_a_publication_are_published_again(subject: &impl Subject) {
     let other = Envelope::stored(outbox_core::MessageId::new(), "notes.note-taken".into(), 1, "{}".into());
     let rows = subject.append(&[placed(1), placed(2), placed(3), other]).await;
-    let request = request(2, at(10));
-    let claimed = subject.store().claim(&request).await.unwrap().rows;
+    let request = request(2);
+    let claimed = subject.store().claim(&request).at(10).await.unwrap().rows;
     mark(subject, request.token, &claimed, &Transition::Dispatched, at(10)).await;
     let publish =
-        async |request: PublishAgain<'_>| subject.store().publish_again(&request, "ann", None).await;
-    let unknown = publish(again(20)).await;
+        async |request: PublishAgain<'_>| subject.store().publish_again(&request, "ann", None).at(20).await;
+    let unknown = publish(again()).await;
     assert!(matches!(unknown, Err(OperateError::Publication { .. })), "{unknown:?}");
     announce(subject).await;
-    let handler = publish(PublishAgain { publication: "mail.confirm", ..again(20) }).await;
+    let handler = publish(PublishAgain { publication: "mail.confirm", ..again() }).await;
     assert!(matches!(handler, Err(OperateError::Publication { .. })), "a handler would repeat its effect");
-    let other = publish(PublishAgain { event: Some("notes.note-taken"), ..again(20) }).await;
+    let other = publish(PublishAgain { event: Some("notes.note-taken"), ..again() }).await;
     assert!(matches!(other, Err(OperateError::Publication { .. })), "the publication doesn't send it");
-    let many = publish(PublishAgain { limit: 1, ..again(20) }).await;
+    let many = publish(PublishAgain { limit: 1, ..again() }).await;
     assert!(matches!(many, Err(OperateError::TooMany { limit: 1 })), "{many:?}");
     for (request, count) in [
-        (PublishAgain { dry_run: true, ..again(20) }, 2),
-        (PublishAgain { event: Some("orders.order-placed"), dry_run: true, ..again(20) }, 2),
-        (PublishAgain { since: at(11).unwrap(), ..again(20) }, 0),
-        (PublishAgain { until: Some(chrono::DateTime::UNIX_EPOCH), ..again(20) }, 0),
+        (PublishAgain { dry_run: true, ..again() }, 2),
+        (PublishAgain { event: Some("orders.order-placed"), dry_run: true, ..again() }, 2),
+        (PublishAgain { since: at(11).unwrap(), ..again() }, 0),
+        (PublishAgain { until: Some(chrono::DateTime::UNIX_EPOCH), ..again() }, 0),
     ] {
         assert_eq!(publish(request).await.unwrap(), count, "{request:?}");
         assert_eq!(subject.row_by_id(rows[0]).await.status, Status::Dispatched);
     }
     for _ in 0..2 {
-        assert_eq!(publish(again(20)).await.unwrap(), 2);
+        assert_eq!(publish(again()).await.unwrap(), 2);
         assert_eq!(
             subject.store().all_deliveries().await.unwrap().len(),
             2,

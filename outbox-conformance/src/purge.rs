@@ -1,7 +1,7 @@
 //! The purge deletes only finished rows.
 #![allow(missing_docs)] // The names describe the tests.
 
-use super::{at, claim, mark};
+use super::{When, at, claim, mark};
 use crate::{
     events::{placed, placed_many},
     subject::Subject,
@@ -15,8 +15,8 @@ use std::time::Duration;
 
 const WEEK: u64 = 7 * 24 * 60 * 60;
 
-fn purge(limit: u32, now: Option<chrono::DateTime<chrono::Utc>>) -> Purge {
-    Purge { target: PurgeTarget::Dispatched, older_than: Duration::from_secs(WEEK), limit, now }
+fn purge(limit: u32) -> Purge {
+    Purge { target: PurgeTarget::Dispatched, older_than: Duration::from_secs(WEEK), limit }
 }
 
 async fn remain(subject: &impl Subject, envelopes: &[Envelope]) -> Vec<bool> {
@@ -47,7 +47,7 @@ pub async fn age_alone_proves_nothing(subject: &impl Subject) {
         }
     }
     let year = i64::try_from(WEEK).unwrap() * 52;
-    assert_eq!(subject.store().purge(&purge(1000, at(year))).await.unwrap().rows, 1);
+    assert_eq!(subject.store().purge(&purge(1000)).at(year).await.unwrap().rows, 1);
     assert_eq!(remain(subject, &envelopes).await, [false, true, true, true, true, true]);
 }
 
@@ -57,8 +57,8 @@ pub async fn a_dispatched_row_stays_for_the_whole_retention(subject: &impl Subje
     let (token, rows) = claim(subject, 1, at(0)).await;
     mark(subject, token, &rows, &Transition::Dispatched, at(1000)).await;
     let week = i64::try_from(WEEK).unwrap();
-    assert_eq!(subject.store().purge(&purge(10, at(1000 + week))).await.unwrap().rows, 0);
-    assert_eq!(subject.store().purge(&purge(10, at(1001 + week))).await.unwrap().rows, 1);
+    assert_eq!(subject.store().purge(&purge(10)).at(1000 + week).await.unwrap().rows, 0);
+    assert_eq!(subject.store().purge(&purge(10)).at(1001 + week).await.unwrap().rows, 1);
 }
 
 pub async fn a_purge_deletes_at_most_its_limit(subject: &impl Subject) {
@@ -68,7 +68,7 @@ pub async fn a_purge_deletes_at_most_its_limit(subject: &impl Subject) {
     let year = at(i64::try_from(WEEK).unwrap() * 52);
     let mut deleted = Vec::new();
     for _ in 0..4 {
-        deleted.push(subject.store().purge(&purge(4, year)).await.unwrap().rows);
+        deleted.push(subject.store().purge(&purge(4)).when(year).await.unwrap().rows);
     }
     assert_eq!(deleted, [4, 4, 2, 0]);
 }
@@ -78,8 +78,8 @@ pub async fn a_cursor_misses_no_row_for_more_than_an_hour(subject: &impl Subject
     let mut cursors = [PurgeCursor::default(); 2];
     let mut deleted = async |target: PurgeTarget, second| {
         let cursor = &mut cursors[usize::from(target == PurgeTarget::History)];
-        let purge = Purge { target, ..purge(2, at(week + second)) };
-        subject.store().purge_from(&purge, cursor).await.unwrap().rows
+        let purge = Purge { target, ..purge(2) };
+        subject.store().purge_from(&purge, cursor).at(week + second).await.unwrap().rows
     };
     let ids = subject.append(&placed_many(7)).await;
     let failed = vec![FailedAttempt { handler: None, class: ErrorClass::Terminal, error: "no".into() }];
@@ -95,7 +95,7 @@ pub async fn a_cursor_misses_no_row_for_more_than_an_hour(subject: &impl Subject
         assert_eq!(deleted(PurgeTarget::Dispatched, second).await, expected, "at {second}");
     }
     assert_eq!(deleted(PurgeTarget::History, 300).await, 0);
-    subject.store().skip_at(ids[0], "ann", None, at(week + 300)).await.unwrap();
+    subject.store().skip(ids[0], "ann", None).at(week + 300).await.unwrap();
     assert_eq!(deleted(PurgeTarget::History, 300 + 3_600).await, 1);
 }
 
@@ -112,8 +112,8 @@ async fn row_in_state(subject: &impl Subject, state: &'static str, second: i64) 
         return envelope;
     }
     let routes = [EventName::new(name, 1)];
-    let request = ClaimRequest { routes: &routes, ..super::request(1, at(second)) };
-    let rows = subject.store().claim(&request).await.unwrap().rows;
+    let request = ClaimRequest { routes: &routes, ..super::request(1) };
+    let rows = subject.store().claim(&request).at(second).await.unwrap().rows;
     let failed = vec![FailedAttempt { handler: None, class: ErrorClass::Terminal, error: "no".into() }];
     let outcome = AttemptOutcome::new(Progress::new(), failed);
     let transition = match state {
@@ -138,8 +138,8 @@ pub async fn a_purge_deletes_exactly_what_was_dispatched_before_the_retention(su
     }
     for now in [50, 150, 200, 250, 10_000] {
         let older_than = Duration::from_secs(50);
-        let purge = Purge { target: PurgeTarget::Dispatched, older_than, limit: 100, now: at(now) };
-        subject.store().purge(&purge).await.unwrap();
+        let purge = Purge { target: PurgeTarget::Dispatched, older_than, limit: 100 };
+        subject.store().purge(&purge).at(now).await.unwrap();
         for (state, second, envelope) in &rows {
             let is_there = subject.store().find(envelope.message_id).await.unwrap().is_some();
             let was_purged = matches!(*state, "dispatched" | "too late") && second + 50 < now;
@@ -160,11 +160,12 @@ pub async fn a_dead_letter_is_kept_as_long_as_its_replay(subject: &impl Subject)
             subject.store().replay(rows[0].id, "ann", None).await.unwrap();
         }
     }
-    let resolved = Purge { target: PurgeTarget::Resolved, ..purge(10, at(i64::try_from(WEEK).unwrap() + 1)) };
-    assert_eq!(subject.store().purge(&resolved).await.unwrap().rows, 0);
+    let resolved = Purge { target: PurgeTarget::Resolved, ..purge(10) };
+    let later = i64::try_from(WEEK).unwrap() + 1;
+    assert_eq!(subject.store().purge(&resolved).at(later).await.unwrap().rows, 0);
     let dispatched = Purge { target: PurgeTarget::Dispatched, ..resolved };
-    assert_eq!(subject.store().purge(&dispatched).await.unwrap().rows, 1);
-    assert_eq!(subject.store().purge(&resolved).await.unwrap().rows, 2);
+    assert_eq!(subject.store().purge(&dispatched).at(later).await.unwrap().rows, 1);
+    assert_eq!(subject.store().purge(&resolved).at(later).await.unwrap().rows, 2);
 }
 
 pub async fn a_skipped_event_is_kept_from_the_later_of_the_skip_and_its_due_time(subject: &impl Subject) {
@@ -181,7 +182,7 @@ pub async fn a_skipped_event_is_kept_from_the_later_of_the_skip_and_its_due_time
     mark(subject, token, &rows, &Transition::Retry { delay: Duration::from_secs(9 * WEEK), outcome }, at(0))
         .await;
     for (id, second) in ids.into_iter().zip([0, 0, 2 * week]) {
-        subject.store().skip_at(id, "ann", None, at(second)).await.unwrap();
+        subject.store().skip(id, "ann", None).at(second).await.unwrap();
     }
     for (now, expected) in [
         (week + 1, [false, true, true]),
@@ -191,7 +192,7 @@ pub async fn a_skipped_event_is_kept_from_the_later_of_the_skip_and_its_due_time
         (5 * week + 1, [false, false, false]),
     ] {
         for target in [PurgeTarget::Dispatched, PurgeTarget::Resolved] {
-            subject.store().purge(&Purge { target, ..purge(10, at(now)) }).await.unwrap();
+            subject.store().purge(&Purge { target, ..purge(10) }).at(now).await.unwrap();
         }
         assert_eq!(remain(subject, &envelopes).await, expected, "at {now}");
     }

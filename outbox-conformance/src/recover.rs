@@ -1,7 +1,7 @@
 //! Rows of crashed relays: claimed again, isolated after several crashes, and dead only after they ran alone.
 #![allow(missing_docs)] // The names describe the tests.
 
-use super::{BESIDE, at, claim, ids, mark, recover, request};
+use super::{BESIDE, When, at, claim, ids, mark, recover, request};
 use crate::{
     events::{placed, placed_many},
     subject::Subject,
@@ -102,7 +102,7 @@ pub async fn recoveries_at_the_same_instant_share_no_row(subject: &impl Subject)
     let mut tasks = tokio::task::JoinSet::new();
     for _ in 0..4 {
         let store = subject.store().clone();
-        tasks.spawn(async move { store.recover(&request(10, at(61)), BESIDE).await.unwrap().rows });
+        tasks.spawn(async move { store.recover(&request(10), BESIDE).at(61).await.unwrap().rows });
     }
     let mut rows = tasks.join_all().await.concat();
     while let found @ [_, ..] = &recover(subject, BESIDE, 61).await.1.rows[..] {

@@ -50,5 +50,5 @@ pub async fn retiring_deletes_only_what_has_ended(subject: &impl Subject) {
     let retired = store.catch_up(&CatchUp::new(MAIL, DateTime::UNIX_EPOCH), "ann", None).await;
     assert!(matches!(retired, Err(OperateError::NotOwed { .. })), "{retired:?}");
     assert_eq!(store.retire(SMS, None, "ann").await.unwrap(), 3);
-    assert_eq!(store.control(None).await.unwrap().subscribed().count(), 0);
+    assert_eq!(store.control().await.unwrap().subscribed().count(), 0);
 }

@@ -1,7 +1,7 @@
 //! Renewal of leases.
 #![allow(missing_docs)] // The names describe the tests.
 
-use super::{BESIDE, LEASE, at, claim, ids, mark, recover, request};
+use super::{BESIDE, LEASE, When, at, claim, ids, mark, recover, request};
 use crate::{
     events::{placed, placed_many},
     subject::Subject,
@@ -16,8 +16,8 @@ async fn renew(
     rows: &[(RowId, LeaseToken)],
     seconds: i64,
 ) -> Vec<(RowId, LeaseToken)> {
-    let renewal = Renewal { rows, lease: LEASE, now: at(seconds) };
-    let renewed = subject.store().renew(&renewal).await.unwrap();
+    let renewal = Renewal { rows, lease: LEASE };
+    let renewed = subject.store().renew(&renewal).at(seconds).await.unwrap();
     assert_eq!(renewed.skipped, []);
     renewed.lost
 }
@@ -50,8 +50,8 @@ pub async fn a_lost_lease_is_reported_and_its_row_is_left_alone(subject: &impl S
     let rows = subject.append(&envelopes).await;
     let (token, claimed) = claim(subject, 3, at(0)).await;
     mark(subject, token, &claimed[..1], &Transition::Dispatched, at(1)).await;
-    let one = request(1, at(61));
-    assert_eq!(subject.store().recover(&one, BESIDE).await.unwrap().rows.len(), 1);
+    let one = request(1);
+    assert_eq!(subject.store().recover(&one, BESIDE).at(61).await.unwrap().rows.len(), 1);
     let owned = subject.row(&envelopes[1]).await;
     // The first row is finished, another relay has the second one, and the lease of the third one has expired.
     let held: Vec<_> = rows.iter().map(|id| (*id, token)).collect();

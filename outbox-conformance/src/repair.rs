@@ -2,7 +2,7 @@
 #![allow(missing_docs)] // The names describe the tests.
 
 use crate::{
-    BESIDE, at, claim,
+    BESIDE, When, at, claim,
     deliveries::{MAIL, SMS, handed_over, of_key, reject_first},
     effects::step,
     events::{placed, placed_many},
@@ -67,15 +67,15 @@ pub async fn a_set_is_skipped_with_its_chains_and_its_keys_continue(subject: &im
     let store = subject.store();
     let events = ["a", "b", "c", "a", "b", "b", "c"].map(|key| placed(1).with_ordering_key(key));
     let ids = subject.append(&events[..3]).await;
-    let first = request(9, at(0));
-    let rows = store.claim_ordered(&first, BESIDE).await.unwrap().rows;
+    let first = request(9);
+    let rows = store.claim_ordered(&first, BESIDE).at(0).await.unwrap().rows;
     mark(subject, first.token, &rows, &Transition::Dead(failed(ErrorClass::Terminal, &[])), at(0)).await;
     let later = subject.append(&events[3..]).await;
-    assert_eq!(store.claim_ordered(&request(9, at(1)), BESIDE).await.unwrap().rows, []);
+    assert_eq!(store.claim_ordered(&request(9), BESIDE).at(1).await.unwrap().rows, []);
     let replay = store.replay(ids[0], "ann", Some("fixed")).await.unwrap();
 
     let set = [ids[0], replay, ids[1], later[1]];
-    let results = store.repair_batch(SKIP, &set, at(2)).await.unwrap();
+    let results = store.repair_batch(SKIP, &set).at(2).await.unwrap();
     let results: Vec<_> = results.into_iter().map(Result::ok).collect();
     assert_eq!(results, [None, Some(replay), Some(ids[1]), Some(later[1])]);
 
@@ -85,7 +85,7 @@ pub async fn a_set_is_skipped_with_its_chains_and_its_keys_continue(subject: &im
         assert_eq!((row.status, row.resolved_at), (Status::Dead, at(2)));
         assert_eq!(row.operated.and_then(|action| action.reason).as_deref(), reason);
     }
-    let mut free = crate::ids(&store.claim_ordered(&request(9, at(3)), BESIDE).await.unwrap().rows);
+    let mut free = crate::ids(&store.claim_ordered(&request(9), BESIDE).at(3).await.unwrap().rows);
     free.sort_unstable();
     assert_eq!(free, [later[0], later[2]], "only the third key is still blocked");
 }

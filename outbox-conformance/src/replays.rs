@@ -2,7 +2,7 @@
 #![allow(missing_docs)] // The names describe the tests.
 
 use super::{
-    BESIDE, at,
+    BESIDE, When, at,
     deliveries::{MAIL, dead, handed_over, orders, queue},
     mark, request,
 };
@@ -41,8 +41,8 @@ impl<'a, S: Subject> Rows<'a, S> {
 
     async fn try_claim(&self, limit: u32, second: i64) -> (LeaseToken, Claimed) {
         let proceed = &[OrderPlaced::EVENT_TYPE];
-        let request = ClaimRequest { routes: &self.routes, proceed, ..request(limit, at(second)) };
-        (request.token, self.subject.store().claim_ordered(&request, BESIDE).await.unwrap())
+        let request = ClaimRequest { routes: &self.routes, proceed, ..request(limit) };
+        (request.token, self.subject.store().claim_ordered(&request, BESIDE).at(second).await.unwrap())
     }
 
     async fn claim(&self, limit: u32, second: i64) -> (LeaseToken, Vec<ClaimedRow>) {
@@ -131,7 +131,7 @@ pub async fn a_waiting_replay_holds_up_only_later_replays_until_it_is_skipped(su
     assert_eq!(rows.try_claim(9, 2).await.1.oldest, None, "claims don't scan the waiting replays again");
 
     for id in &replays[..2] {
-        subject.store().skip_at(*id, "ann", None, at(3)).await.unwrap();
+        subject.store().skip(*id, "ann", None).at(3).await.unwrap();
     }
     assert_eq!(rows.finish(9, &Transition::Dispatched, 3).await, [13, 14]);
 }

@@ -1,7 +1,7 @@
 //! Failing rows, and their early retry when the handler works again.
 #![allow(missing_docs)] // The names describe the tests.
 
-use super::{BESIDE, at, claim, mark, request};
+use super::{BESIDE, When, at, claim, mark, request};
 use crate::{
     events::{OrderPlaced, placed, placed_many, route},
     subject::Subject,
@@ -28,9 +28,8 @@ async fn retry(subject: &impl Subject, failing_for: u64, limit: u32, second: i64
         failing_for: Duration::from_secs(failing_for),
         longest_delay: Duration::from_hours(1),
         limit,
-        now: at(second),
     };
-    subject.store().retry_failing(&request).await.unwrap()
+    subject.store().retry_failing(&request).at(second).await.unwrap()
 }
 
 async fn due(subject: &impl Subject, envelopes: &[Envelope], second: i64) -> Vec<bool> {
@@ -137,12 +136,12 @@ pub async fn an_early_retry_keeps_the_order_of_a_key(subject: &impl Subject) {
     let keyed = |n| placed(n).with_ordering_key("order/1");
     let envelopes = [keyed(1), keyed(2), keyed(3)];
     let ids: Vec<RowId> = subject.append(&envelopes).await;
-    let request = request(1, at(0));
-    let rows = subject.store().claim_ordered(&request, BESIDE).await.unwrap().rows;
+    let request = request(1);
+    let rows = subject.store().claim_ordered(&request, BESIDE).at(0).await.unwrap().rows;
     mark(subject, request.token, &rows, &failed("down", Progress::new()), at(0)).await;
     let claimed = async |second| {
-        let request = super::request(10, at(second));
-        super::ids(&subject.store().claim_ordered(&request, BESIDE).await.unwrap().rows)
+        let request = super::request(10);
+        super::ids(&subject.store().claim_ordered(&request, BESIDE).at(0).at(second).await.unwrap().rows)
     };
     assert_eq!(claimed(1).await, []);
     assert_eq!(retry(subject, 60, 10, 2).await.rows, 1, "those behind it wait as before");
@@ -157,7 +156,7 @@ pub async fn rows_that_fail_for_ten_minutes_are_reported(subject: &impl Subject)
         mark(subject, token, &rows, &failed("down", Progress::new()), at(second)).await;
     }
     let failing = async |second| {
-        let signals = subject.store().signals_at(at(second)).await.unwrap();
+        let signals = subject.store().signals().at(second).await.unwrap();
         signals.events.first().map(|event| (event.failing, event.failing_since))
     };
     assert_eq!(failing(599).await, Some((0, None)));

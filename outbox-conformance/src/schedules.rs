@@ -34,7 +34,7 @@ pub async fn only_an_occurrence_that_was_never_claimed_is_replaced(subject: &imp
     let store = subject.store();
     let [claimed, outdated, next] = [1, 2, 3].map(placed);
     subject.append(&[claimed.clone(), outdated.clone()]).await;
-    assert_eq!(store.claim(&request(1, None)).await.unwrap().rows.len(), 1);
+    assert_eq!(store.claim(&request(1)).await.unwrap().rows.len(), 1);
     for (from, to, replaced) in [(None, "1", &claimed), (Some("1"), "2", &outdated)] {
         let advance = ScheduleAdvance {
             name: NAME,

@@ -1,6 +1,7 @@
 //! A service whose relays make single passes on the store under test, by the database's clock.
 
 use crate::{
+    When,
     events::{OrderPlaced, OrderShipped, placed},
     subject::Subject,
     wait::until,
@@ -73,8 +74,8 @@ pub(super) async fn run(subject: &impl Subject, router: RouterBuilder) {
 pub(super) async fn run_at(subject: &impl Subject, router: RouterBuilder, time: Option<DateTime<Utc>>) {
     let store = subject.store();
     let relay = Relay::new(store.clone(), router.build().unwrap()).with_config(config());
-    while relay.pass_at(time).await.unwrap().claimed > 0 {}
-    let now = async || store.control(None).await.unwrap().at;
+    while relay.pass().when(time).await.unwrap().claimed > 0 {}
+    let now = async || store.control().await.unwrap().at;
     let ended = now().await;
     until("the clock has moved", async || now().await > ended).await;
 }

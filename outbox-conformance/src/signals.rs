@@ -1,7 +1,7 @@
 //! Signals: each row is counted once, by its state.
 #![allow(missing_docs)] // The names describe the tests.
 
-use super::{BESIDE, LEASE, at, claim, mark, request};
+use super::{BESIDE, LEASE, When, at, claim, mark, request};
 use crate::{
     events::{OrderPlaced, placed, placed_many},
     subject::Subject,
@@ -38,8 +38,8 @@ fn unknown() -> Envelope {
 }
 
 async fn claim_ordered(subject: &impl Subject, limit: u32, second: i64) -> (LeaseToken, Vec<ClaimedRow>) {
-    let request = request(limit, at(second));
-    (request.token, subject.store().claim_ordered(&request, BESIDE).await.unwrap().rows)
+    let request = request(limit);
+    (request.token, subject.store().claim_ordered(&request, BESIDE).at(second).await.unwrap().rows)
 }
 
 async fn announce(subject: &impl Subject, proceed: &[&'static str]) {
@@ -54,13 +54,12 @@ async fn announce(subject: &impl Subject, proceed: &[&'static str]) {
         proceed,
         lasts,
         is_new: true,
-        now: at(0),
     };
-    subject.store().announce(&announcement).await.unwrap();
+    subject.store().announce(&announcement).at(0).await.unwrap();
 }
 
 async fn signals(subject: &impl Subject, second: i64) -> Signals {
-    let signals = subject.store().signals_at(at(second)).await.unwrap();
+    let signals = subject.store().signals().at(second).await.unwrap();
     assert_eq!(Some(signals.at), at(second));
     signals
 }
@@ -223,7 +222,7 @@ pub async fn a_dead_letter_counts_until_it_is_replayed_or_skipped(subject: &impl
     let event = of_orders(subject, 9).await;
     assert_eq!(event.dead, [(ErrorClass::Terminal, 1), (ErrorClass::Timeout, 1)].into());
     for row in [rows[1].id, replayed[0].id] {
-        subject.store().skip_at(row, "ann", None, at(9)).await.unwrap();
+        subject.store().skip(row, "ann", None).at(9).await.unwrap();
     }
     assert_eq!(signals(subject, 9).await.events, []);
 }
@@ -251,7 +250,7 @@ pub async fn a_dead_letter_of_an_event_that_proceeds_blocks_nothing(subject: &im
     let found = signals(subject, 0).await;
     assert_eq!((found.blocked.keys(), found.blocked.followers), (0, 0));
     assert_eq!((found.events[0].ready, found.events[0].dead_letters()), (1, 1));
-    assert_eq!(subject.store().blocked_keys_at(9, at(0)).await.unwrap(), []);
+    assert_eq!(subject.store().blocked_keys(9).at(0).await.unwrap(), []);
 }
 
 pub async fn leases_count_by_their_end(subject: &impl Subject) {
@@ -322,8 +321,8 @@ pub async fn only_rows_from_a_clock_that_was_ahead_are_made_due(subject: &impl S
         .await;
     let stored = subject.row_by_id(ids[0]).await.created_at;
     let before = stored - Duration::from_hours(1);
-    assert_eq!(subject.store().correct_due_times(Some(stored - Duration::from_secs(1))).await.unwrap(), 0);
-    assert_eq!(subject.store().correct_due_times(Some(before)).await.unwrap(), 2);
+    assert_eq!(subject.store().correct_due_times().when(stored - Duration::from_secs(1)).await.unwrap(), 0);
+    assert_eq!(subject.store().correct_due_times().when(before).await.unwrap(), 2);
     let due: Vec<_> = subject.rows().await.iter().map(|row| row.turn_at < stored).collect();
     assert_eq!(due, [false, true, true, false]);
 }

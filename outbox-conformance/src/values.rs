@@ -1,7 +1,7 @@
 //! Stored values are read back unchanged.
 #![allow(missing_docs)] // The names describe the tests.
 
-use super::{at, claim};
+use super::{When, at, claim};
 use crate::{
     events::{NoteTaken, placed, route},
     subject::Subject,
@@ -63,10 +63,14 @@ pub async fn texts_differ_by_case_and_accent(subject: &impl Subject) {
         .collect();
     subject.append(&envelopes).await;
     let wrong = [outbox_core::EventName::new("Notes.note-taken", 1)];
-    let request = super::request(10, at(0));
-    assert_eq!(subject.store().claim(&ClaimRequest { routes: &wrong, ..request }).await.unwrap().rows, []);
+    let request = super::request(10);
+    assert_eq!(
+        subject.store().claim(&ClaimRequest { routes: &wrong, ..request }).at(0).await.unwrap().rows,
+        []
+    );
     let right = [route::<NoteTaken>()];
-    let claimed = subject.store().claim(&ClaimRequest { routes: &right, ..request }).await.unwrap().rows;
+    let claimed =
+        subject.store().claim(&ClaimRequest { routes: &right, ..request }).at(0).await.unwrap().rows;
     let found: Vec<_> = claimed.iter().map(|row| row.envelope.aggregate_id.clone().unwrap()).collect();
     assert_eq!(found, ["A", "a", "Á", "a "]);
     assert_eq!(claim(subject, 10, at(0)).await.1, []);

@@ -1,5 +1,7 @@
 //! Clocks, and arithmetic with their times.
 
+#[cfg(feature = "testing")]
+use crate::test_clock::TestClock;
 use chrono::{DateTime, TimeDelta, Utc};
 use std::time::{Duration, Instant};
 
@@ -16,19 +18,37 @@ pub fn before(at: DateTime<Utc>, span: Duration) -> DateTime<Utc> {
     at - TimeDelta::from_std(span.min(MAX_SPAN)).unwrap_or_default()
 }
 
-/// Returns the time of the test clock, if a `TestRelay` of this runtime has put it forward. Stores then use it instead of the
-/// database's clock. Without the feature `testing`, it is always `None`.
+/// Returns the time of this runtime's test clock, if stores must use it instead of the database's. Without the feature `testing`,
+/// it is always `None`.
 #[inline]
 pub fn test_time() -> Option<DateTime<Utc>> {
-    #[cfg(feature = "testing")]
-    return crate::test_clock::TestClock::time_if_moved();
-    #[cfg(not(feature = "testing"))]
-    None
+    cfg_select! {
+        feature = "testing" => TestClock::current().filter(|clock| clock.is_followed()).map(|clock| clock.now()),
+        _ => None,
+    }
+}
+
+/// Returns [`test_time`] only if it differs from real time. For new rows, whose times a restricted login may not set.
+#[inline]
+pub fn moved_test_time() -> Option<DateTime<Utc>> {
+    cfg_select! {
+        feature = "testing" => TestClock::current().filter(|clock| clock.is_moved()).map(|clock| clock.now()),
+        _ => None,
+    }
 }
 
 /// Reads the application's clock, which a test can put forward.
-pub(crate) fn wall_time() -> DateTime<Utc> {
-    test_time().unwrap_or_else(Utc::now)
+pub fn wall_time() -> DateTime<Utc> {
+    moved_test_time().unwrap_or_else(Utc::now)
+}
+
+/// Reads the monotonic clock of circuits, which a test can put forward. No timer can wait for its times.
+pub(crate) fn circuit_time() -> tokio::time::Instant {
+    let ahead = cfg_select! {
+        feature = "testing" => TestClock::current().and_then(|clock| clock.ahead().to_std().ok()),
+        _ => None,
+    };
+    tokio::time::Instant::now() + ahead.unwrap_or_default()
 }
 
 /// Reads the monotonic clock for leases and deadlines. It is tokio's, so tests can pause it.

@@ -4,7 +4,7 @@
 
 pub use crate::{
     address::{HIDDEN_ADDRESS, without_login},
-    clock::test_time,
+    clock::{moved_test_time, test_time, wall_time},
     event::{
         MAX_AGGREGATE_ID_BYTES, MAX_AGGREGATE_TYPE_BYTES, MAX_CORRELATION_ID_BYTES, MAX_HEADERS_BYTES,
         MAX_ORDERING_KEY_BYTES, MAX_PAYLOAD_BYTES, MAX_PAYLOAD_DEPTH, PayloadReader, aggregate_key,

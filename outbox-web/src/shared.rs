@@ -218,13 +218,13 @@ impl Shared {
 
     /// Lists a page of events, with the console's concurrency limit and timeout.
     pub(crate) async fn list(&self, request: &ListRequest<'_>) -> Result<ListPage, Failure> {
-        let ListRequest { filter, newest_first, after, limit, max_read, contents, headers, now } = *request;
+        let ListRequest { filter, newest_first, after, limit, max_read, contents, headers, as_of } = *request;
         let filter = filter.clone();
         self.query(|store| async move {
             let filter = &filter;
             search(
                 &*store,
-                &ListRequest { filter, newest_first, after, limit, max_read, contents, headers, now },
+                &ListRequest { filter, newest_first, after, limit, max_read, contents, headers, as_of },
             )
             .await
         })
@@ -300,7 +300,7 @@ impl Shared {
         self.history.record(&signals);
         let mut keys = match signals.blocked.keys() {
             0 => Vec::new(),
-            _ => self.store.blocked_keys_at(MAX_BLOCKED_KEYS, Some(signals.at)).await?,
+            _ => self.store.blocked_keys(MAX_BLOCKED_KEYS).await?,
         };
         keys.sort_by_key(|key| (std::cmp::Reverse(key.followers), key.head));
         let read = Instant::now();

@@ -39,7 +39,7 @@ async fn last_sequence(context: &Context, name: &str) -> u64 {
 async fn start_relay(store: &MemoryStore, url: &str, subject: &str) -> Running {
     let router = Router::builder().discover_only([]).publish(publication(Nats::new(url).unwrap(), subject));
     let relay = Running::start(Relay::new(store.clone(), router.build().unwrap()).with_config(fast()));
-    until("the relay runs", async || !store.control(None).await.unwrap().relays.is_empty()).await;
+    until("the relay runs", async || !store.control().await.unwrap().relays.is_empty()).await;
     relay
 }
 

@@ -49,7 +49,7 @@ async fn seeds_keep_the_promises(database: &TestDatabase) {
             stores: [SeaOrmStore::new(own.db.clone()), INBOUND.store(own.db.clone())],
             db: own.db.clone(),
             runtime: Handle::current(),
-            // Saves and replays use the database's clock. Their rows are due at once while virtual time is ahead of it.
+            // Saves use the database's clock. Their rows are due at once while virtual time is ahead of it.
             epoch: Utc::now() + TimeDelta::hours(1),
         };
         let report = spawn_blocking(move || run_on(&Scenario::of(seed), Detail::Full, tables)).await.unwrap();

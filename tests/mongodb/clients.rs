@@ -144,13 +144,13 @@ async fn a_poll_transfers_handlers_only_after_they_have_changed() {
     let is_heartbeat = |sent: &outbox_mongodb::mongodb::bson::Document| sent.to_string().contains("relay:");
     until("a heartbeat is sent", async || traffic.sent("update").iter().any(is_heartbeat)).await;
     mongo.store.pause(&Pause::All, "ann", None).await.unwrap();
-    let control = store.control(None).await.unwrap();
+    let control = store.control().await.unwrap();
     assert_eq!((control.pauses.len(), control.relays[0].handlers.len()), (1, 1));
     assert!(!format!("{:?}", traffic.events()).contains("mail.send"));
 
     // A pass changes the registry without an announcement.
     relay(&mongo.store, "sms.send").with_config(config).pass().await.unwrap();
-    assert!(format!("{:?}", store.control(None).await.unwrap().registry).contains("sms.send"));
+    assert!(format!("{:?}", store.control().await.unwrap().registry).contains("sms.send"));
     assert!(format!("{:?}", traffic.events()).contains("mail.send"));
     running.shutdown().await.unwrap();
     mongo.drop().await;

@@ -1,7 +1,7 @@
 //! Lost answers and silent networks, on servers of their own.
 
 use crate::harness::{Mongo, address, own_server, save};
-use outbox_conformance::{at, events::placed, request, subject::Subject, wait::until};
+use outbox_conformance::{events::placed, request, subject::Subject, wait::until};
 use outbox_mongodb::{
     MongoStore, OutboxStore, SaveError, Status, StoreErrorKind,
     mongodb::{
@@ -9,7 +9,7 @@ use outbox_mongodb::{
         bson::{Document, doc},
     },
 };
-use outbox_tests::{command::outbox_on_mongodb, own_server::OwnServer, proxy::Proxy};
+use outbox_tests::{command::outbox_on_mongodb, conformance::When, own_server::OwnServer, proxy::Proxy};
 
 async fn start() -> (OwnServer, Mongo) {
     let server = own_server("--setParameter enableTestCommands=1");
@@ -73,7 +73,7 @@ async fn a_claim_that_lacks_a_majority_returns_no_row() {
         doc! { "failCommands": ["update"], "writeConcernError": { "code": 64, "errmsg": "test" } },
     )
     .await;
-    let error = unlucky(&server, &mongo).await.claim(&request(1, at(0))).await.unwrap_err();
+    let error = unlucky(&server, &mongo).await.claim(&request(1)).at(0).await.unwrap_err();
     assert_eq!(error.kind(), StoreErrorKind::Unavailable);
     let row = mongo.rows().await.remove(0);
     assert_eq!((row.status, row.attempts, row.claims), (Status::Pending, 0, 1));
@@ -86,7 +86,7 @@ async fn a_silent_network_is_an_outage_that_ends() {
     let store = MongoStore::new(Client::with_uri_str(&proxy.url).await.unwrap().database(mongo.db.name()));
     store.check().await.unwrap();
     proxy.lose_answers();
-    assert_eq!(store.claim(&request(1, None)).await.unwrap_err().kind(), StoreErrorKind::Unavailable);
+    assert_eq!(store.claim(&request(1)).await.unwrap_err().kind(), StoreErrorKind::Unavailable);
     proxy.fix();
     until("a save succeeds", async || save(&store, &[placed(1)]).await.is_ok()).await;
 }

@@ -4,7 +4,7 @@ use crate::{
     harness::{Mongo, Traffic, own_server},
     locks::lock,
 };
-use outbox_conformance::{BESIDE, at, events::NoteTaken, request, subject::Subject};
+use outbox_conformance::{BESIDE, When, events::NoteTaken, request, subject::Subject};
 use outbox_core::spi::{ClaimRequest, LeaseToken, Mark, MarksHeldUp, Transition};
 use outbox_mongodb::{Envelope, OutboxStore, Relay, Router, RowId, Status, prelude::*};
 use std::{collections::BTreeSet, error::Error};
@@ -42,8 +42,8 @@ async fn hand_overs(mongo: &Mongo) -> Vec<Mark> {
     relay(mongo.store.clone()).pass().await.unwrap();
     mongo.append(&["a", "a", "b"].map(|key| note(800_000).with_ordering_key(key))).await;
     let routes = [NoteTaken::NAME];
-    let request = ClaimRequest { routes: &routes, ..request(9, at(0)) };
-    let rows = mongo.store.claim_ordered(&request, BESIDE).await.unwrap().rows;
+    let request = ClaimRequest { routes: &routes, ..request(9) };
+    let rows = mongo.store.claim_ordered(&request, BESIDE).at(0).await.unwrap().rows;
     let transition = Transition::HandOver {
         handlers: HANDLERS.map(str::to_owned).into(),
         then: Box::new(Transition::Dispatched),
@@ -67,7 +67,7 @@ async fn a_later_transaction_marks_no_row_behind_a_locked_one() {
     let mongo = Mongo::new().await;
     let marks = hand_overs(&mongo).await;
     let mut session = lock(&mongo, "outbox", 1).await;
-    let error = mongo.store.mark(&marks, at(1)).await.unwrap_err();
+    let error = mongo.store.mark(&marks).at(1).await.unwrap_err();
     session.abort_transaction().await.unwrap();
     let held_up = error.source().unwrap().downcast_ref::<MarksHeldUp>().unwrap();
     assert_eq!(held_up.rows, BTreeSet::from([RowId(1), RowId(2)]));
@@ -80,7 +80,7 @@ async fn a_later_transaction_releases_the_rows_behind_a_lost_result() {
     let mongo = Mongo::new().await;
     let mut marks = hand_overs(&mongo).await;
     marks[0].token = LeaseToken::new();
-    let report = mongo.store.mark(&marks, at(1)).await.unwrap();
+    let report = mongo.store.mark(&marks).at(1).await.unwrap();
     assert_eq!((report.marked, report.lost), (1, 2));
     assert_eq!(states(&mongo).await, [Status::Claimed, Status::Pending, Status::Dispatched]);
     mongo.drop().await;

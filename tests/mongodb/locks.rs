@@ -2,7 +2,7 @@
 
 use crate::harness::Mongo;
 use outbox_conformance::{
-    BESIDE, LEASE, at, claim,
+    BESIDE, LEASE, When, at, claim,
     events::{placed, placed_many},
     ids, recover, request,
     subject::Subject,
@@ -32,19 +32,19 @@ pub(crate) async fn lock(mongo: &Mongo, collection: &str, id: impl Into<Bson>) -
 async fn a_locked_row_holds_up_only_the_marks_of_its_key() {
     let mongo = Mongo::new().await;
     mongo.append(&["a", "a", "b", "b"].map(|key| placed(1).with_ordering_key(key))).await;
-    let request = request(9, at(0));
-    let rows = mongo.store.claim_ordered(&request, BESIDE).await.unwrap().rows;
+    let request = request(9);
+    let rows = mongo.store.claim_ordered(&request, BESIDE).at(0).await.unwrap().rows;
     let mark = |id| Mark { id, token: request.token, transition: Transition::Dispatched, is_replay: false };
     let marks: Vec<_> = ids(&rows).into_iter().map(mark).collect();
     let mut session = lock(&mongo, "outbox", 1).await;
-    let error = mongo.store.mark(&marks, at(1)).await.unwrap_err();
+    let error = mongo.store.mark(&marks).at(1).await.unwrap_err();
     let held_up = error.source().unwrap().downcast_ref::<MarksHeldUp>().unwrap();
     assert_eq!(*held_up, MarksHeldUp { rows: [RowId(1), RowId(2)].into(), lost: 0 });
     let states: Vec<_> = mongo.rows().await.iter().map(|row| row.status).collect();
     assert_eq!(states, [Status::Claimed, Status::Claimed, Status::Dispatched, Status::Dispatched]);
     // A renewal doesn't write the rows.
-    let renewal = Renewal { rows: &[(RowId(1), request.token)], lease: LEASE, now: at(2) };
-    assert_eq!(mongo.store.renew(&renewal).await.unwrap().lost, []);
+    let renewal = Renewal { rows: &[(RowId(1), request.token)], lease: LEASE };
+    assert_eq!(mongo.store.renew(&renewal).at(2).await.unwrap().lost, []);
     let mut options = DoctorOptions::default();
     options.long_transaction = Duration::ZERO;
     let own = session
@@ -58,7 +58,7 @@ async fn a_locked_row_holds_up_only_the_marks_of_its_key() {
             .any(|finding| finding.code == "long-transaction" && finding.fix.contains(own.as_ref().unwrap()))
     );
     session.abort_transaction().await.unwrap();
-    assert_eq!(mongo.store.mark(&marks[..2], at(3)).await.unwrap().marked, 2);
+    assert_eq!(mongo.store.mark(&marks[..2]).at(3).await.unwrap().marked, 2);
     mongo.drop().await;
 }
 
@@ -96,7 +96,7 @@ async fn a_lease_that_is_being_renewed_is_not_recovered() {
     let mongo = Mongo::new().await;
     mongo.append(&placed_many(1)).await;
     let (token, rows) = claim(&mongo, 1, at(0)).await;
-    mongo.store.renew(&Renewal { rows: &[(rows[0].id, token)], lease: LEASE, now: at(30) }).await.unwrap();
+    mongo.store.renew(&Renewal { rows: &[(rows[0].id, token)], lease: LEASE }).at(30).await.unwrap();
     assert_eq!(recover(&mongo, BESIDE, 70).await.1.rows, [], "only the renewal is still valid");
     let mut session = lock(&mongo, "outbox_leases", format!("1:{}", token.0)).await;
     assert_eq!(recover(&mongo, BESIDE, 100).await.1.rows, []);

@@ -2,7 +2,7 @@
 
 use crate::harness::{Mongo, save};
 use outbox_conformance::{
-    BESIDE, at, claim,
+    BESIDE, When, at, claim,
     events::{OrderPlaced, OrderShipped, placed, placed_many, route},
     mark, request, run_program,
 };
@@ -29,10 +29,10 @@ async fn no_request_of_a_relay_reads_the_backlog_or_the_history() {
     let (mongo, minute) = (Mongo::new().await, Duration::from_mins(1));
     let (store, routes) = (&mongo.store, [route::<OrderPlaced>(), route::<OrderShipped>()]);
     let work = async |second| {
-        let own = ClaimRequest { routes: &routes, ..request(5, at(second)) };
-        let mut rows = store.claim(&own).await.unwrap().rows;
-        rows.extend(store.claim_ordered(&own, BESIDE).await.unwrap().rows);
-        assert_eq!(store.recover(&own, BESIDE).await.unwrap().rows, []);
+        let own = ClaimRequest { routes: &routes, ..request(5) };
+        let mut rows = store.claim(&own).at(second).await.unwrap().rows;
+        rows.extend(store.claim_ordered(&own, BESIDE).at(second).await.unwrap().rows);
+        assert_eq!(store.recover(&own, BESIDE).at(second).await.unwrap().rows, []);
         mark(&mongo, own.token, &rows, &Transition::Dispatched, at(second)).await;
         let retry = RetryFailing {
             handler: "a.b",
@@ -40,15 +40,14 @@ async fn no_request_of_a_relay_reads_the_backlog_or_the_history() {
             failing_for: minute,
             longest_delay: minute,
             limit: 5,
-            now: at(second),
         };
-        store.retry_failing(&retry).await.unwrap();
+        store.retry_failing(&retry).at(second).await.unwrap();
         for target in
             [PurgeTarget::Dispatched, PurgeTarget::Resolved, PurgeTarget::History, PurgeTarget::Keys]
         {
-            store.purge(&Purge { target, older_than: minute, limit: 5, now: at(second) }).await.unwrap();
+            store.purge(&Purge { target, older_than: minute, limit: 5 }).at(second).await.unwrap();
         }
-        store.correct_due_times(at(second)).await.unwrap();
+        store.correct_due_times().at(second).await.unwrap();
         store.unfinished_events().await.unwrap();
         store.open_queue_keys(&["@a:b".to_owned()].into()).await.unwrap();
         rows.len()
@@ -78,7 +77,7 @@ async fn a_poll_reads_no_scheduled_event() {
     save(&mongo.store, &events).await.unwrap();
     mongo.db.run_command(doc! { "profile": 2 }).await.unwrap();
     for due in [1, 0] {
-        let request = request(100, None);
+        let request = request(100);
         assert_eq!(mongo.store.claim(&request).await.unwrap().rows.len(), due);
         assert_eq!(mongo.store.claim_ordered(&request, BESIDE).await.unwrap().rows, []);
         assert_eq!(mongo.store.recover(&request, BESIDE).await.unwrap().rows, []);
@@ -156,8 +155,8 @@ async fn a_purge_reads_the_rows_that_it_keeps_only_once() {
     for expected in [2, 1, 0] {
         let mut deleted = 0;
         for (target, cursor) in &mut cursors {
-            let purge = Purge { target: *target, older_than: Duration::from_mins(1), limit: 2, now: at(600) };
-            deleted += mongo.store.purge_from(&purge, cursor).await.unwrap().rows;
+            let purge = Purge { target: *target, older_than: Duration::from_mins(1), limit: 2 };
+            deleted += mongo.store.purge_from(&purge, cursor).at(600).await.unwrap().rows;
         }
         assert_eq!(deleted, expected);
         mongo.db.run_command(doc! { "profile": 2 }).await.unwrap();
@@ -182,9 +181,8 @@ async fn an_erasure_uses_the_suggested_index() {
     mongo.db.run_command(doc! { "createIndexes": "outbox", "indexes": [index] }).await.unwrap();
     assert_eq!(mongo.store.examine(&options).await.unwrap().suggestions, []);
     mongo.db.run_command(doc! { "profile": 2 }).await.unwrap();
-    let mut request = Erase::new("customer", "7");
-    request.now = at(600);
-    assert_eq!(mongo.store.erase(&request).await.unwrap().events, 1);
+    let request = Erase::new("customer", "7");
+    assert_eq!(mongo.store.erase(&request).at(600).await.unwrap().events, 1);
     assert_few_reads(&mongo, 5).await;
     mongo.drop().await;
 }
@@ -194,7 +192,7 @@ async fn the_signals_and_a_check_read_few_rows_that_wait() {
     let mongo = Mongo::new().await;
     let others: Vec<_> = (0..100).map(|n| EventName::stored(format!("other.event-{n}"), 1)).collect();
     save(&mongo.store, &[placed(0).with_ordering_key("busy")]).await.unwrap();
-    assert_eq!(mongo.store.claim_ordered(&request(1, None), BESIDE).await.unwrap().rows.len(), 1);
+    assert_eq!(mongo.store.claim_ordered(&request(1), BESIDE).await.unwrap().rows.len(), 1);
     let behind: Vec<_> = (0..ROWS).map(|n| placed(n).with_ordering_key("busy")).collect();
     save(&mongo.store, &behind).await.unwrap();
     let free = [placed(0).with_ordering_key("free")];
@@ -202,7 +200,7 @@ async fn the_signals_and_a_check_read_few_rows_that_wait() {
     let due = mongo.store.find(free[0].message_id).await.unwrap().unwrap().turn_at;
     mongo.db.run_command(doc! { "profile": 2 }).await.unwrap();
     assert_eq!(mongo.store.signals_up_to(10).await.unwrap().events[0].ready_since, Some(due));
-    assert!(!mongo.store.may_have_due_rows(&others, None).await.unwrap());
+    assert!(!mongo.store.may_have_due_rows(&others).await.unwrap());
     assert_few_reads(&mongo, 5).await;
     mongo.drop().await;
 }
@@ -243,7 +241,7 @@ async fn a_catch_up_with_too_many_candidates_to_sort_fetches_few_old_rows() {
     }
     for dry_run in [true, false] {
         let job = Job::new("mail.send", at(600).unwrap(), "ann");
-        let mut step = Step::new(job, &store.control(None).await.unwrap(), None);
+        let mut step = Step::new(job, &store.control().await.unwrap());
         (step.rows, step.candidates, step.dry_run) = (4, Some(MAX_CANDIDATES), dry_run);
         let mut steps = 0;
         while step.reached == Reached::Row {

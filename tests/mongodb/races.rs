@@ -2,7 +2,7 @@
 
 use crate::harness::{Mongo, shared_url};
 use outbox_conformance::{
-    BESIDE, at, events::placed, ids, mark, repeating, request, run_program, subject::Subject,
+    BESIDE, When, events::placed, ids, mark, repeating, request, run_program, subject::Subject,
 };
 use outbox_core::{
     observe::ClaimedRow,
@@ -99,7 +99,7 @@ async fn claim(store: MongoStore, request: ClaimRequest<'static>) -> Vec<Claimed
 
 async fn claim_and_mark(mongo: &Mongo, request: ClaimRequest<'static>, transition: Transition) {
     let rows = claim(mongo.store.clone(), request).await;
-    assert_eq!(mark(mongo, request.token, &rows, &transition, request.now).await.marked, 1);
+    assert_eq!(mark(mongo, request.token, &rows, &transition, None).await.marked, 1);
 }
 
 async fn with_one_key(rows: usize) -> Mongo {
@@ -111,8 +111,8 @@ async fn with_one_key(rows: usize) -> Mongo {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_claim_that_stalls_between_the_first_row_and_the_others_keeps_none() {
     let mongo = with_one_key(3).await;
-    let slow = Stopped::before(&mongo, (2, "update"), |store| claim(store, request(9, at(0)))).await;
-    assert_eq!(ids(&claim(mongo.store.clone(), request(9, at(100))).await), [RowId(1)]);
+    let slow = Stopped::before(&mongo, (2, "update"), |store| claim(store, request(9)).at(0)).await;
+    assert_eq!(ids(&claim(mongo.store.clone(), request(9)).at(100).await), [RowId(1)]);
     assert_eq!(slow.finish().await, []);
     let states: Vec<_> = mongo.rows().await.iter().map(|row| (row.status, row.attempts)).collect();
     assert_eq!(states, [(Status::Claimed, 2), (Status::Pending, 0), (Status::Pending, 0)]);
@@ -123,11 +123,11 @@ async fn a_claim_that_stalls_between_the_first_row_and_the_others_keeps_none() {
 async fn a_row_that_becomes_the_first_while_it_loses_its_turn_gets_it_back() {
     let mongo = with_one_key(2).await;
     let later = Transition::Retry { delay: Duration::from_secs(10), outcome: AttemptOutcome::default() };
-    claim_and_mark(&mongo, request(1, at(0)), later).await;
-    let slow = Stopped::before(&mongo, (1, "update"), |store| claim(store, request(1, at(9)))).await;
-    claim_and_mark(&mongo, request(1, at(10)), Transition::Dispatched).await;
+    claim_and_mark(&mongo, request(1), later).at(0).await;
+    let slow = Stopped::before(&mongo, (1, "update"), |store| claim(store, request(1)).at(9)).await;
+    claim_and_mark(&mongo, request(1), Transition::Dispatched).at(10).await;
     assert_eq!(slow.finish().await, []);
-    assert_eq!(ids(&claim(mongo.store.clone(), request(1, at(11))).await), [RowId(2)]);
+    assert_eq!(ids(&claim(mongo.store.clone(), request(1)).at(11).await), [RowId(2)]);
     mongo.drop().await;
 }
 
@@ -145,23 +145,23 @@ async fn stopped_catch_up(mongo: &Mongo) -> Stopped<u64> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_claim_keeps_no_row_of_a_key_whose_deliveries_a_catch_up_is_adding() {
     let mongo = with_one_key(2).await;
-    claim_and_mark(&mongo, request(1, None), Transition::Dispatched).await;
-    let slow = Stopped::before(&mongo, (1, "update"), |store| claim(store, request(1, None))).await;
+    claim_and_mark(&mongo, request(1), Transition::Dispatched).await;
+    let slow = Stopped::before(&mongo, (1, "update"), |store| claim(store, request(1))).await;
     let catch_up = stopped_catch_up(&mongo).await;
     assert_eq!(slow.finish().await, []);
     // Saves don't wait.
     mongo.append(&[placed(1).with_ordering_key("a")]).await;
     assert_eq!(catch_up.finish().await, 1);
-    assert_eq!(ids(&claim(mongo.store.clone(), request(1, None)).await), [RowId(2)]);
+    assert_eq!(ids(&claim(mongo.store.clone(), request(1)).await), [RowId(2)]);
     mongo.drop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_step_whose_hold_has_expired_begins_again() {
     let mongo = with_one_key(2).await;
-    claim_and_mark(&mongo, request(1, None), Transition::Dispatched).await;
+    claim_and_mark(&mongo, request(1), Transition::Dispatched).await;
     let catch_up = stopped_catch_up(&mongo).await;
-    claim_and_mark(&mongo, request(1, at(100)), Transition::Dispatched).await;
+    claim_and_mark(&mongo, request(1), Transition::Dispatched).at(100).await;
     assert_eq!((catch_up.finish().await, mongo.count("outbox_deliveries", doc! {}).await), (2, 2));
     mongo.drop().await;
 }
@@ -170,7 +170,7 @@ async fn a_step_whose_hold_has_expired_begins_again() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_step_whose_hold_has_expired_before_its_snapshot_begins_again() {
     let mongo = with_one_key(2).await;
-    claim_and_mark(&mongo, request(1, None), Transition::Dispatched).await;
+    claim_and_mark(&mongo, request(1), Transition::Dispatched).await;
     run_program(&mongo.store, "shop", "search.index").await;
     let holds = AtomicU32::new(0);
     let stops = move |CommandStartedEvent { command, .. }: &CommandStartedEvent| {
@@ -179,9 +179,9 @@ async fn a_step_whose_hold_has_expired_before_its_snapshot_begins_again() {
             && (command.contains_key("startTransaction") || command.contains_key("insert"))
     };
     let step = Stopped::before_each(&mongo, stops, catch_up).await;
-    claim_and_mark(&mongo, request(1, at(100)), Transition::Release).await;
+    claim_and_mark(&mongo, request(1), Transition::Release).at(100).await;
     step.run_to_next_stop().await;
-    claim_and_mark(&mongo, request(1, at(100)), Transition::Dispatched).await;
+    claim_and_mark(&mongo, request(1), Transition::Dispatched).at(100).await;
     assert_eq!((step.finish().await, mongo.count("outbox_deliveries", doc! {}).await), (2, 2));
     mongo.drop().await;
 }

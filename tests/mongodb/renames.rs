@@ -27,8 +27,7 @@ async fn a_renamed_subscription_needs_its_former_name_after_a_purge() {
         options.consume(source, ["mail.send"]).start(&mongo.store).await
     };
     let (old, received) = (start(broker.subscribe("old", "orders")).await.unwrap(), mongo.store.received());
-    let now = Some(chrono::Utc::now() + Duration::from_hours(1));
-    let purge = Purge { target: PurgeTarget::Dispatched, older_than: Duration::ZERO, limit: 9, now };
+    let purge = Purge { target: PurgeTarget::Dispatched, older_than: Duration::ZERO, limit: 9 };
     until("the row is purged", async || received.purge(&purge).await.unwrap().rows == 1).await;
     old.shutdown().await.unwrap();
 

@@ -178,7 +178,7 @@ async fn texts_with_dollars_and_dots_stay_as_they_were() {
             .with_header("$where", "$payload")
             .with_header("a.b\0", "\0");
     save(&mongo.store, std::slice::from_ref(&event)).await.unwrap();
-    let request = outbox_conformance::request(1, None);
+    let request = outbox_conformance::request(1);
     let request = outbox_core::spi::ClaimRequest { claimed_by: "$status", ..request };
     let claimed =
         outbox_mongodb::OutboxStore::claim_ordered(&mongo.store, &request, outbox_conformance::BESIDE)

@@ -268,7 +268,7 @@ async fn effects_survive_moves_and_a_killed_router(cluster: &mut Cluster, mongo:
 }
 
 async fn sharded_collections_of_the_outbox_are_refused(mongo: &Mongo) {
-    let refusal = async |store: &MongoStore| store.claim(&request(1, None)).await.unwrap_err().to_string();
+    let refusal = async |store: &MongoStore| store.claim(&request(1)).await.unwrap_err().to_string();
     let second = MongoStore::new(mongo.db.clone());
     mongo.store.check().await.unwrap();
     second.check().await.unwrap();

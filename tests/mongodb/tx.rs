@@ -2,7 +2,7 @@
 
 use crate::{harness::Mongo, ledger, locks::lock};
 use outbox_conformance::{
-    at,
+    When,
     events::{OrderNumbered, OrderPlaced, placed, placed_many},
     request,
     subject::Subject,
@@ -118,7 +118,7 @@ async fn a_handler_whose_row_another_relay_has_taken_commits_nothing() {
     let relay = mongo.relay(router);
     gate.reached.notified().await;
     assert_eq!(
-        mongo.store.recover(&request(1, at(0)), outbox_conformance::BESIDE).await.unwrap().rows.len(),
+        mongo.store.recover(&request(1), outbox_conformance::BESIDE).at(0).await.unwrap().rows.len(),
         1
     );
     // The first call conflicts with the recovery, and the second finds another token.

@@ -56,7 +56,6 @@ pub async fn announce(database: &TestDatabase, relay: &str, ids: &[&str]) {
         proceed: &[],
         lasts: Duration::from_hours(24),
         is_new: true,
-        now: None,
     };
     SeaOrmStore::new(database.db.clone()).announce(&announcement).await.unwrap();
 }

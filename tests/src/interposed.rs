@@ -201,8 +201,8 @@ impl<S: OutboxStore> OutboxStore for Interposed<S> {
         Ok(claimed)
     }
 
-    async fn mark(&self, marks: &[Mark], now: Option<Time>) -> Result<MarkReport, StoreError> {
-        let report = self.ask(Asked::Mark(marks)).await?.mark(marks, now).await?;
+    async fn mark(&self, marks: &[Mark]) -> Result<MarkReport, StoreError> {
+        let report = self.ask(Asked::Mark(marks)).await?.mark(marks).await?;
         self.ask(Asked::Marked(marks)).await?;
         Ok(report)
     }
@@ -230,8 +230,8 @@ impl<S: OutboxStore> OutboxStore for Interposed<S> {
         self.store.withdraw(relay).await
     }
 
-    async fn control(&self, now: Option<Time>) -> Result<Control, StoreError> {
-        self.ask(Asked::Control).await?.control(now).await
+    async fn control(&self) -> Result<Control, StoreError> {
+        self.ask(Asked::Control).await?.control().await
     }
 
     async fn update_registry(&self, update: &RegistryUpdate<'_>) -> Result<u64, StoreError> {
@@ -269,8 +269,8 @@ impl<S: OutboxStore> OutboxStore for Interposed<S> {
         self.store.catch_up_step(step).await
     }
 
-    async fn correct_due_times(&self, now: Option<Time>) -> Result<u64, StoreError> {
-        self.store.correct_due_times(now).await
+    async fn correct_due_times(&self) -> Result<u64, StoreError> {
+        self.store.correct_due_times().await
     }
 
     async fn schedule_cursors(&self) -> Result<ScheduleCursors, StoreError> {
@@ -285,15 +285,15 @@ impl<S: OutboxStore> OutboxStore for Interposed<S> {
         self.store.unfinished_events().await
     }
 
-    async fn age_of(&self, id: RowId, now: Option<Time>) -> Result<Option<Duration>, StoreError> {
-        self.store.age_of(id, now).await
+    async fn age_of(&self, id: RowId) -> Result<Option<Duration>, StoreError> {
+        self.store.age_of(id).await
     }
 
-    async fn may_have_due_rows(&self, routes: &[EventName], now: Option<Time>) -> Result<bool, StoreError> {
+    async fn may_have_due_rows(&self, routes: &[EventName]) -> Result<bool, StoreError> {
         if !self.checks_take.is_zero() {
             tokio::time::sleep(self.checks_take).await;
         }
-        Ok(self.ask(Asked::Due).await?.may_have_due_rows(routes, now).await? || self.always_has_rows)
+        Ok(self.ask(Asked::Due).await?.may_have_due_rows(routes).await? || self.always_has_rows)
     }
 
     async fn check_setup(&self) -> Result<(), StoreError> {

@@ -1,6 +1,6 @@
 //! A service that receives numbered events, and one that publishes them.
 
-use crate::{events::OrderNumbered, running::Running, wait::until};
+use crate::{conformance::When, events::OrderNumbered, running::Running, wait::until};
 use outbox_core::{
     Envelope, HandlerError, MessageContext, Router, RouterBuilder, State, Status,
     consume::{Consumer, InboundStore, Jump, PositionChange, Positions, Source},
@@ -93,8 +93,8 @@ impl<S: InboundStore + Clone> Service<S> {
     /// Deletes the rows of all handled events.
     pub async fn purge(&self) {
         let now = Some(chrono::Utc::now() + Duration::from_hours(1));
-        let purge = Purge { target: PurgeTarget::Dispatched, older_than: Duration::ZERO, limit: 1_000, now };
-        until("rows are purged", async || self.store.purge(&purge).await.unwrap().rows > 0).await;
+        let purge = Purge { target: PurgeTarget::Dispatched, older_than: Duration::ZERO, limit: 1_000 };
+        until("rows are purged", async || self.store.purge(&purge).when(now).await.unwrap().rows > 0).await;
     }
 
     /// The numbers of the handled events, in the order of the calls.

@@ -1,7 +1,7 @@
 //! Tests of recurring events whose result depends on the store. They pin the relay's clock to days in 2090.
 #![allow(missing_docs, clippy::missing_panics_doc)] // The names describe the tests.
 
-use crate::{events::NoteTaken, running::Running, subject::Subject, wait::until};
+use crate::{conformance::When, events::NoteTaken, running::Running, subject::Subject, wait::until};
 use chrono::{DateTime, FixedOffset, Utc};
 use outbox_core::{
     Envelope, HandlerError, MessageContext, MessageId, OutboxEvent, OutboxOperator, OutboxStore, OutboxTools,
@@ -49,7 +49,7 @@ async fn passes(store: &(impl OutboxStore + Clone), router: RouterBuilder, times
         .on("reports.sample", move |_: SampleDue, cx, handled| record(cx, handled));
     let relay = Relay::new(store.clone(), router.build().unwrap());
     for at in times {
-        while relay.pass_at(Some(time(at))).await.unwrap().claimed > 0 {}
+        while relay.pass().when(time(at)).await.unwrap().claimed > 0 {}
     }
     handled.lock().unwrap().clone()
 }
@@ -142,7 +142,7 @@ pub async fn without_overlap_one_occurrence_is_unfinished_and_a_dead_letter_ends
     let relays = [(); 2].map(|()| Relay::new(store.clone(), router.clone()));
     for at in ["08:55", "09:00", "09:10", "09:20", "09:35", "09:36", "09:40", "09:50"] {
         for relay in &relays {
-            relay.pass_at(Some(time(&format!("01 {at}")))).await.unwrap();
+            relay.pass().when(time(&format!("01 {at}"))).await.unwrap();
         }
     }
     assert_eq!(*calls.lock().unwrap(), ["01 09:00", "01 09:00", "01 09:40", "01 09:50"]);
@@ -169,7 +169,7 @@ pub async fn missed_occurrences_are_made_up_one_after_the_other(subject: &impl S
     let [first, second] = [(); 2].map(|()| Relay::new(subject.store().clone(), router.clone()));
     for at in ["01 00:00", "04 09:00", "04 09:10", "04 10:00", "05 02:00"] {
         for relay in [&first, &second].repeat(2) {
-            relay.pass_at(Some(time(at))).await.unwrap();
+            relay.pass().when(time(at)).await.unwrap();
         }
     }
     assert_eq!(*calls.lock().unwrap(), ["01", "02", "02", "03", "04", "05"]);
@@ -200,19 +200,17 @@ pub async fn only_the_newest_hundred_are_made_up_and_the_doctor_reports_the_othe
     let hourly = Router::builder().recurring(NAME, "0 * * * *", "UTC", note).ignore::<NoteTaken>();
     let relay = Relay::new(store.clone(), hourly.build().unwrap());
     let findings = async |at| {
-        let mut options = DoctorOptions::default();
-        options.now = Some(time(at));
-        let findings = store.examine(&options).await.unwrap().findings;
+        let findings = store.examine(&DoctorOptions::default()).when(time(at)).await.unwrap().findings;
         findings.into_iter().filter(|finding| finding.code == "schedule-missed").collect::<Vec<_>>()
     };
     // 01:00 is stored, and the next 103 hours are missed. Two more pass while they are made up.
     for at in ["01 00:30", "05 08:30", "05 08:30", "05 10:30"] {
-        relay.pass_at(Some(time(at))).await.unwrap();
+        relay.pass().when(time(at)).await.unwrap();
     }
     let [finding] = &findings("05 11:00").await[..] else { panic!("one finding") };
     let parts = [NAME, " 4 ", "2090-01-01 02:00:00", "2090-01-01 06:00:00"];
     assert!(parts.iter().all(|part| finding.what.contains(part)), "{finding:?}");
-    relay.pass_at(Some(time("05 10:31"))).await.unwrap();
+    relay.pass().when(time("05 10:31")).await.unwrap();
     assert_eq!(findings("11 11:00").await.len(), 1);
     assert_eq!(findings("12 11:00").await, []);
 }

@@ -2,16 +2,21 @@
 #![allow(missing_docs, clippy::missing_panics_doc)] // The names describe the tests.
 
 use crate::{
-    events::{CodeRequested, NoteTaken, OrderPlaced},
+    events::{CodeRequested, NoteTaken, OrderPlaced, placed, placed_many},
     schedules::{SampleDue, time},
     subject::Subject,
 };
-use chrono::TimeDelta;
+use chrono::{DateTime, TimeDelta, Utc};
 use outbox_core::{
     Envelope, HandlerError, MessageContext, OutboxOperator, Router, RouterBuilder, Scheduled,
     testing::{FaultPoint, PassResult, TestRelay},
 };
-use std::{panic::AssertUnwindSafe, time::Duration};
+use std::{
+    collections::BTreeSet,
+    panic::AssertUnwindSafe,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 pub const DAY: Duration = Duration::from_hours(24);
 
@@ -117,4 +122,79 @@ pub async fn a_year_has_twelve_monthly_occurrences(subject: &impl Subject) {
     let drained = relay.drain().await;
     drained.assert_all_dispatched();
     assert_eq!(drained.report.dispatched, 3);
+}
+
+/// A mail server that fails with `outage`, and records each call.
+#[derive(Clone, Debug, Default)]
+pub struct Mails(Arc<Mutex<MailServer>>);
+
+#[derive(Debug, Default)]
+struct MailServer {
+    outage: Option<fn() -> HandlerError>,
+    calls: Vec<DateTime<Utc>>,
+    /// The orders whose mail has failed five times.
+    flagged: BTreeSet<i32>,
+}
+
+impl Mails {
+    pub fn set_outage(&self, outage: Option<fn() -> HandlerError>) {
+        self.0.lock().unwrap().outage = outage;
+    }
+
+    pub fn calls(&self) -> Vec<DateTime<Utc>> {
+        self.0.lock().unwrap().calls.clone()
+    }
+
+    pub fn flagged(&self) -> usize {
+        self.0.lock().unwrap().flagged.len()
+    }
+
+    pub fn router(&self) -> RouterBuilder {
+        let server = self.0.clone();
+        Router::builder().on("mail.confirm", move |order: OrderPlaced, cx: MessageContext| {
+            let mut server = server.lock().unwrap();
+            server.calls.push(cx.now());
+            server.flagged.extend((cx.attempt() >= 5).then_some(order.order_id));
+            std::future::ready(server.outage.map_or(Ok(()), |error| Err(error())))
+        })
+    }
+}
+
+pub async fn an_open_circuit_spares_attempts_and_closes_after_the_outage(subject: &impl Subject) {
+    let mails = Mails::default();
+    mails.set_outage(Some(|| HandlerError::transient("connection refused")));
+    let mut relay = relay(subject, mails.router());
+    subject.append(&placed_many(30)).await;
+    relay.run_for(Duration::from_mins(5)).await;
+    assert!(mails.flagged() < 15, "{} of 30 orders have used five attempts", mails.flagged());
+
+    // Most rows would otherwise wait for up to an hour.
+    mails.set_outage(None);
+    relay.run_for(Duration::from_mins(3)).await.assert_all_dispatched();
+}
+
+pub async fn a_requested_delay_holds_back_new_events_until_a_crash(subject: &impl Subject) {
+    let (mails, delay) = (Mails::default(), TimeDelta::minutes(30));
+    let busy = || HandlerError::unavailable("too many requests").retry_after(Duration::from_mins(30));
+    let mut relay = relay(subject, mails.router());
+    let hold = async |relay: &mut TestRelay<_>| {
+        mails.set_outage(Some(busy));
+        subject.append(&[placed(1)]).await;
+        relay.drain_due().await;
+        mails.set_outage(None);
+        subject.append(&[placed(2)]).await;
+        assert_eq!(relay.drain_due().await.report.dispatched, 0);
+    };
+    hold(&mut relay).await;
+    relay.drain().await.assert_all_dispatched();
+    let [refused, first, _] = mails.calls()[..] else { panic!("{:?}", mails.calls()) };
+    assert!((delay..delay * 2).contains(&(first - refused)), "{refused} and {first}");
+
+    let mut relay =
+        TestRelay::new(subject.store().clone(), mails.router().ignore::<CodeRequested>().build().unwrap());
+    hold(&mut relay).await;
+    subject.append(&[code()]).await;
+    relay.crash_at(FaultPoint::AfterMark);
+    assert_eq!(relay.pass().await, PassResult::Crashed);
+    assert_eq!(relay.drain_due().await.report.dispatched, 1);
 }

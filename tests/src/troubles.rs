@@ -83,7 +83,6 @@ pub async fn outages(database: &TestDatabase) {
         proceed: &[],
         lasts: Duration::from_hours(1),
         is_new: true,
-        now: None,
     };
     subject.store().announce(&announcement).await.unwrap();
 }

@@ -2,7 +2,7 @@
 
 use crate::{
     command::Finished,
-    conformance::repeating,
+    conformance::{When, repeating},
     events::{CodeRequested, OrderPlaced, placed},
     interposed::{Asked, Interposed},
     payments::{CHARGE, Provider, Reply, attempts, class, effect, relay, timed_out},
@@ -217,7 +217,7 @@ pub async fn check_expiry_elsewhere(subject: &impl Subject) {
     };
     named(mail().state(provider.clone()).on(CHARGE, charge)).pass().await.unwrap();
     let later = chrono::Utc::now() + Duration::from_mins(16);
-    named(mail()).pass_at(Some(later)).await.unwrap();
+    named(mail()).pass().when(later).await.unwrap();
     let row = subject.row_by_id(id).await;
     assert_eq!((class(&row), row.resolved_at), (Some(ErrorClass::Uncertain), None));
 }

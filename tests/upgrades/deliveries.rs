@@ -61,13 +61,13 @@ impl Site<'_> {
     /// Copies an event, and writes the mark of a relay that stops right after an uncertain first try of it.
     async fn store_uncertain_first_try(self) {
         let routes = [self.copy_event(MessageId::new(), "uncertain").await.event_name()];
-        let (store, request) = (self.store(), ClaimRequest { routes: &routes, ..request(1, None) });
+        let (store, request) = (self.store(), ClaimRequest { routes: &routes, ..request(1) });
         let id = store.claim_ordered(&request, BESIDE).await.unwrap().rows[0].id;
         let (handler, error) = ("shop.ledger".to_owned(), "no answer".to_owned());
         let handlers = vec![handler.clone()];
         let then = Box::new(Transition::Uncertain { handler, error, then: Box::new(Transition::Dispatched) });
         let transition = Transition::HandOver { handlers, then };
-        store.mark(&[Mark { id, token: request.token, transition, is_replay: false }], None).await.unwrap();
+        store.mark(&[Mark { id, token: request.token, transition, is_replay: false }]).await.unwrap();
     }
 
     /// The labels that a handler was called with, in the order of each key.

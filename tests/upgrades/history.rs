@@ -114,7 +114,7 @@ pub(super) async fn assert_events(store: &impl OutboxOperator) {
     );
     assert!(half[0].first_failed_at < half[0].failed_at);
 
-    let pauses = store.control(None).await.unwrap().pauses;
+    let pauses = store.control().await.unwrap().pauses;
     assert_eq!(
         pauses.iter().map(|pause| (&*pause.by, pause.reason.as_deref())).collect::<Vec<_>>(),
         [("cem", Some("audit"))]

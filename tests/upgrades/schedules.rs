@@ -7,7 +7,7 @@ use super::{
     service::{CURRENT, Site, last_release},
 };
 use outbox_core::{OutboxStore, operate::HandlerSets, spi::Announcement};
-use outbox_tests::{database::TestDatabase, for_each_empty_database};
+use outbox_tests::{conformance::When, database::TestDatabase, for_each_empty_database};
 use std::time::Duration;
 
 for_each_empty_database! {
@@ -115,9 +115,8 @@ async fn keep_owner_live(site: Site<'_>, now: &str) {
         proceed: &[],
         lasts: Duration::from_hours(48),
         is_new: true,
-        now: Some(now.parse().unwrap()),
     };
-    store.announce(&announcement).await.unwrap();
+    store.announce(&announcement).when(now.parse::<chrono::DateTime<chrono::Utc>>().unwrap()).await.unwrap();
 }
 
 /// The rules of the last two zones have changed recently, so builds can disagree about them. At each time either build comes first,

@@ -2,6 +2,7 @@
 
 use crate::client::{Message, Sent};
 use chrono::{DateTime, Utc};
+use outbox_core::spi::wall_time;
 use std::time::Duration;
 
 /// One request to an endpoint, and its result. All of it can be shown to the endpoint's owner.
@@ -37,7 +38,7 @@ impl Attempt {
             endpoint: message.to.to_owned(),
             webhook_id: message.id.to_owned(),
             event: event.to_owned(),
-            at: Utc::now() - *elapsed,
+            at: wall_time() - *elapsed,
             duration: *elapsed,
             status: result.as_ref().ok().map(|head| head.status.as_u16()),
             error,

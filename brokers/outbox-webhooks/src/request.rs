@@ -4,7 +4,7 @@ use chrono::{SecondsFormat, Utc};
 use outbox_core::{
     DecodeError, Envelope, EventName, MessageContext, MessageId, OrderingPolicy, OutboxEvent,
     publish::Outgoing,
-    spi::{MAX_HEADERS_BYTES, RAISED_AGGREGATE_HEADER, RAISED_HEADER_PREFIX, outgoing},
+    spi::{MAX_HEADERS_BYTES, RAISED_AGGREGATE_HEADER, RAISED_HEADER_PREFIX, outgoing, wall_time},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -86,7 +86,7 @@ pub(crate) fn row(event: &Outgoing, endpoint: &str) -> Outgoing {
         (ENDPOINT, endpoint.to_owned()),
         (ID, event.message_id.to_string()),
         (EVENT, event.event.to_string()),
-        (SINCE, Utc::now().timestamp().to_string()),
+        (SINCE, wall_time().timestamp().to_string()),
     ];
     row.headers.extend(headers.map(|(name, value)| (name.to_owned(), value)));
     trim_headers(&mut row);
@@ -130,7 +130,7 @@ fn trim_headers(row: &mut Outgoing) {
 pub(crate) fn age(row: &MessageContext) -> Duration {
     let since = row.header(SINCE).and_then(|since| since.parse::<i64>().ok());
     since.map_or(Duration::ZERO, |since| {
-        Duration::from_secs(Utc::now().timestamp().saturating_sub(since).try_into().unwrap_or(0))
+        Duration::from_secs(row.now().timestamp().saturating_sub(since).try_into().unwrap_or(0))
     })
 }
 

@@ -54,7 +54,7 @@ impl<'a, S: OutboxOperator> Requests<'a, S> {
     pub async fn replay(&self, by: &str, reason: Option<&str>) -> Result<u64, OperateError> {
         let mut filter = self.filter(StateFilter::Replayable);
         // Without this cutoff, a replay that fails immediately would appear on a later page and be replayed again.
-        filter.dead_before = Some(self.store.control(None).await?.at + chrono::TimeDelta::microseconds(1));
+        filter.dead_before = Some(self.store.control().await?.at + chrono::TimeDelta::microseconds(1));
         self.repair(&filter, Repair::Replay { repeat: Repeat::UncertainCalls, by, reason }).await
     }
 

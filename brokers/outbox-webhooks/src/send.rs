@@ -122,7 +122,7 @@ impl<S: OutboxStore, E: Endpoints> Sender<S, E> {
         };
         // Hash the endpoint id, which can be too long for a name in the store.
         let name = format!("{SEND}/{}", MessageId::from_name(endpoint));
-        let request = PermitRequest { handler: &name, rate, wanted: 1, now: None };
+        let request = PermitRequest { handler: &name, rate, wanted: 1 };
         let started = Instant::now();
         let used_up = || HandlerError::unavailable("it wasn't called, because its rate is used up");
         let _lock = timeout(ACQUIRE_TIMEOUT, self.rate_locks.take(endpoint)).await.map_err(|_| used_up())?;
@@ -144,7 +144,7 @@ impl<S: OutboxStore, E: Endpoints> Sender<S, E> {
     /// Fails if an operator has paused this request. The relay checks pauses only before it calls the handler, so it
     /// misses a pause that begins during a wait.
     async fn check_pauses(&self, row: &MessageContext) -> Result<(), HandlerError> {
-        let control = with_time_limit(STORE_TIMEOUT, self.store.control(None)).await;
+        let control = with_time_limit(STORE_TIMEOUT, self.store.control()).await;
         let holds = |entry: &PauseEntry| match &entry.pause {
             Pause::Event(name) => name == row.event_type(),
             Pause::Handler(id) => id == SEND,

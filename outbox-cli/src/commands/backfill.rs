@@ -42,7 +42,7 @@ pub(super) async fn run(context: &mut Context<'_>, action: &BackfillAction) -> R
 }
 
 async fn list(context: &mut Context<'_>) -> Result<Exit, Failure> {
-    let control = context.target.store.control(None).await?;
+    let control = context.target.store.control().await?;
     let has_no_run = |name: &&String| control.backfills.iter().all(|run| run.name != **name);
     let new: Vec<_> = control.announced_backfills.iter().filter(has_no_run).collect();
     let text = || {
@@ -166,7 +166,7 @@ async fn wait_for_last_page(
     started: &BackfillRun,
 ) -> Result<BackfillRun, Failure> {
     loop {
-        match context.target.store.control(None).await {
+        match context.target.store.control().await {
             Ok(control) => {
                 let Some(run) = control.backfills.iter().find(|run| run.id == started.id) else {
                     return Err(Failure::refused("another start has replaced the run"));

@@ -18,7 +18,7 @@ struct Receivers<'a> {
 }
 
 pub(super) async fn run(context: &mut Context<'_>) -> Result<Exit, Failure> {
-    let relays = context.target.store.control(None).await?.relays;
+    let relays = context.target.store.control().await?.relays;
     let events = receivers(&relays);
     let json = || {
         let event = |(event, to): (&&EventName, &Receivers<'_>)| {

@@ -61,13 +61,13 @@ pub(super) async fn resolve(context: &Context<'_>, args: &Filter) -> Result<List
     let mut filter = parse(args)?;
     let store = &context.target.store;
     if let Some(id) = &args.handler {
-        let control = store.control(None).await?;
+        let control = store.control().await?;
         let id = control.handler(id)?;
         filter.handler_events = control.events_of(id);
         filter.handler = Some(id.to_owned());
     }
     if let Some(id) = &args.waits_for {
-        let id = store.control(None).await?.handler(id)?.to_owned();
+        let id = store.control().await?.handler(id)?.to_owned();
         let backlog = store.signals().await?.backlog_filter(&id, args.tenant.as_deref());
         filter.state = backlog.state;
         filter.waits_for = backlog.waits_for;

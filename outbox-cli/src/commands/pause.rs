@@ -25,7 +25,7 @@ fn parse(target: &PauseTarget) -> Pause {
 pub(super) async fn pause(context: &mut Context<'_>, args: &args::Pause) -> Result<Exit, Failure> {
     let wanted = parse(&args.target);
     let by = operator_name(args.operator.by.as_deref())?;
-    let control = context.target.store.control(None).await?;
+    let control = context.target.store.control().await?;
     let (wanted, nearest) = resolve_handler(&control, wanted);
     let mut pauses = vec![wanted.clone()];
     let mut matching = Vec::new();
@@ -140,7 +140,7 @@ fn is_known(control: &Control, pause: &Pause) -> Option<bool> {
 
 pub(super) async fn resume(context: &mut Context<'_>, target: &PauseTarget) -> Result<Exit, Failure> {
     let typed = parse(target);
-    let control = context.target.store.control(None).await?;
+    let control = context.target.store.control().await?;
     let (wanted, _) = resolve_handler(&control, typed.clone());
     let mut renamed = Vec::new();
     if wanted.is_pattern() {

@@ -24,7 +24,7 @@ pub(super) async fn run(context: &mut Context<'_>, args: &args::Purge) -> Result
         (_, true) => (PurgeTarget::History, "failed attempt"),
         _ => (PurgeTarget::Dispatched, "dispatched row"),
     };
-    let purge = Purge { target, older_than: args.older_than.0, limit: args.limit, now: None };
+    let purge = Purge { target, older_than: args.older_than.0, limit: args.limit };
     if !args.yes || args.dry_run {
         let n = context.target.store.purgeable(&purge).await?;
         let more = if n == u64::from(args.limit) { " (the --limit; there may be more)" } else { "" };

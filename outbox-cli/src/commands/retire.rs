@@ -15,7 +15,7 @@ pub(super) async fn run(context: &mut Context<'_>, args: &Retire) -> Result<Exit
     let by = operator_name(args.by.as_deref())?;
     let event = args.event.as_deref();
     OperateError::check_texts(&by, None)?;
-    let control = context.target.store.control(None).await?;
+    let control = context.target.store.control().await?;
     let id = control.retirable(&args.handler, event)?;
     let what = event.map_or_else(|| args.handler.clone(), |event| format!("{} for {event}", args.handler));
     report_calls(context, id, event).await?;
@@ -41,7 +41,7 @@ pub(super) async fn forget(
     retire: bool,
     yes: bool,
 ) -> Result<Exit, Failure> {
-    let control = context.target.store.control(None).await?;
+    let control = context.target.store.control().await?;
     if control.relays.iter().any(|relay| relay.program == program) {
         return Err(Failure::refused(format!("{program} is running; stop it first")));
     }
@@ -74,7 +74,7 @@ pub(super) async fn forget(
 
 /// Prints the unfinished calls that a retirement abandons, in the handler's deliveries and in shared rows.
 async fn report_calls(context: &mut Context<'_>, handler: &str, event: Option<&str>) -> Result<(), Failure> {
-    let events = context.target.store.control(None).await?.events_of(handler);
+    let events = context.target.store.control().await?.events_of(handler);
     for state in [StateFilter::Live, StateFilter::Replayable] {
         let mut filter = ListFilter::default();
         (filter.state, filter.handler, filter.event_type) =

@@ -283,7 +283,7 @@ impl Selection {
         let mut lines = vec![format!("{these} in {} will be {action}:", context.target.url), self.table()];
         lines.extend(self.refusal_lines());
 
-        let control = context.target.store.control(None).await?;
+        let control = context.target.store.control().await?;
         let is_handled =
             |name: &str| name.parse::<EventName>().is_ok_and(|event| control.is_read(&event) == Some(true));
         let healthy: u64 =

@@ -20,7 +20,7 @@ pub(super) async fn run(context: &mut Context<'_>) -> Result<Exit, Failure> {
     let signals = handlers::signals(context).await?;
     let mut keys = match signals.blocked.keys() {
         0 => Vec::new(),
-        _ => context.target.store.blocked_keys_at(MAX_KEYS, Some(signals.at)).await?,
+        _ => context.target.store.blocked_keys(MAX_KEYS).await?,
     };
     // Most keys have only an event that is retried, and hold up nothing.
     keys.sort_by_key(|key| Reverse(key.followers));

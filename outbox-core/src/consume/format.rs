@@ -6,6 +6,7 @@ use super::{
     text::{fits, fitted},
 };
 use crate::{
+    clock::wall_time,
     event::{
         EventName, MAX_AGGREGATE_ID_BYTES, MAX_AGGREGATE_TYPE_BYTES, MAX_CORRELATION_ID_BYTES,
         MAX_ORDERING_KEY_BYTES, MAX_PAYLOAD_DEPTH, MessageId, depth,
@@ -19,7 +20,7 @@ use crate::{
     router::payload::{TOMBSTONE_HEADER, connect_payload, is_structured},
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use chrono::{DateTime, SubsecRound, Utc};
+use chrono::{DateTime, SubsecRound};
 use serde_json::value::RawValue;
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -381,7 +382,7 @@ fn envelope(message: &Received, mut parts: Parts, payload: String) -> Result<Env
         .and_then(|time| DateTime::from_timestamp_micros(time.timestamp_micros()))
         .filter(is_storable)
         .or(message.published_at);
-    envelope.occurred_at = time.unwrap_or_else(Utc::now).trunc_subsecs(6);
+    envelope.occurred_at = time.unwrap_or_else(wall_time).trunc_subsecs(6);
     (envelope.aggregate_type, envelope.aggregate_id) = parts.take_as("subject", aggregate).unzip();
     let key = parts.take("partitionkey").or_else(|| message.key.clone());
     envelope.ordering_key = key.map(|key| fitted(&key, MAX_ORDERING_KEY_BYTES));

@@ -5,6 +5,7 @@
 
 use super::{FormatError, received::id_of};
 use crate::{
+    clock::wall_time,
     event::{EventName, MISSED_MESSAGES, MessageId, REWOUND_PARTITION},
     handler::{Call, ErasedHandler, HandlerError},
     raise::Envelope,
@@ -66,7 +67,7 @@ pub(super) fn missed_messages(subject: &str) -> SetupRisk {
 fn report(id: MessageId, event: EventName, payload: &impl Serialize, subscription: &str) -> Envelope {
     let payload = serde_json::json!(payload).to_string();
     let mut envelope = Envelope::stored(id, event.name.into_owned(), event.version, payload);
-    envelope.occurred_at = Utc::now().trunc_subsecs(6);
+    envelope.occurred_at = wall_time().trunc_subsecs(6);
     envelope.with_header("subscription", subscription)
 }
 

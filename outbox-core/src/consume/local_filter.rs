@@ -76,7 +76,7 @@ impl Filter {
 impl HandledCache {
     async fn refresh(&mut self, store: &dyn OutboxStore) -> Result<(), PublishError> {
         let refreshed_at = Instant::now();
-        let control = store.control(None).await.map_err(PublishError::unavailable)?;
+        let control = store.control().await.map_err(PublishError::unavailable)?;
         self.refreshed_at = Some(refreshed_at);
         self.handled = handled_names(&control);
         self.has_own_relay = control.relays.iter().any(|relay| is_of_this_process(&relay.name));

@@ -377,7 +377,7 @@ impl<C: Source, S: InboundStore + Clone> Receiver<C, S> {
         stop: &mut watch::Receiver<bool>,
     ) -> Result<BTreeSet<String>, ReceiveEnd> {
         let store = self.store.clone();
-        let control = self.retry_store(stop, "read relays", || store.control(None)).await?;
+        let control = self.retry_store(stop, "read relays", || store.control()).await?;
         Ok(handled_names(&control))
     }
 

@@ -94,7 +94,7 @@ pub(super) async fn backlog(store: &dyn InboundStore, limit: u32) -> Result<u32,
     if all < limit {
         return Ok(all);
     }
-    let control = store.control(None).await?;
+    let control = store.control().await?;
     let is_exempt = |event: &EventName| {
         control.awaits_first_run(event) || event.name.starts_with(UNREADABLE_MESSAGE.event_type)
     };

@@ -15,6 +15,7 @@ use super::{
     store::InboundStore, text::fitted, unhandled::Admission,
 };
 use crate::{
+    clock::wall_time,
     event::{EventInfo, EventName, MAX_ORDERING_KEY_BYTES, UNREADABLE_MESSAGE},
     handler::{Call, ErasedHandler, HandlerError, MessageContext},
     observe::{Observed, Observers},
@@ -23,7 +24,7 @@ use crate::{
     store::StoreError,
     wake::wake_relays_of,
 };
-use chrono::{SubsecRound, Utc};
+use chrono::SubsecRound;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use xxhash_rust::xxh3::xxh3_64;
@@ -79,7 +80,7 @@ pub(super) fn envelope(message: &Received, subscription: &str, limit: usize) -> 
     let payload = whole.unwrap_or_else(|| serde_json::json!(Oversized::of(message, limit)).to_string());
     let event = UNREADABLE_MESSAGE.event_name();
     let mut envelope = Envelope::stored(id, event.name.into_owned(), event.version, payload);
-    envelope.occurred_at = message.published_at.unwrap_or_else(Utc::now).trunc_subsecs(6);
+    envelope.occurred_at = message.published_at.unwrap_or_else(wall_time).trunc_subsecs(6);
     envelope.ordering_key =
         key.map(|key| fitted(&format!("outbox.unreadable/{subscription}/{key}"), MAX_ORDERING_KEY_BYTES));
     envelope.with_header(SUBSCRIPTION, subscription)
@@ -191,7 +192,7 @@ impl<S: InboundStore + Clone> Rereader<S> {
     async fn store_event(&self, event: Envelope) -> Result<(), StoreError> {
         let subscription = &*self.subscription;
         let relays = if self.admission.needs_relays(&event) {
-            Some(handled_names(&self.store.control(None).await?))
+            Some(handled_names(&self.store.control().await?))
         } else {
             None
         };

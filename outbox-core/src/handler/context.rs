@@ -223,6 +223,11 @@ impl MessageContext {
         self.envelope().occurred_at
     }
 
+    /// The current time, by the application's clock. Unlike `Utc::now()`, it follows the clock of a test relay.
+    pub fn now(&self) -> DateTime<Utc> {
+        crate::clock::wall_time()
+    }
+
     /// When this call is cancelled because of its timeout. Pass it on to the services that the handler calls.
     ///
     /// The deadline is extended by the time that the call waits for the connection of its `Tx`.

@@ -60,8 +60,6 @@ pub struct CatchUp<'a> {
     pub repeat: bool,
     /// Whether to only count the selected events, without delivering them.
     pub dry_run: bool,
-    /// Replaces the database's clock in tests.
-    pub(super) now: Option<DateTime<Utc>>,
     /// The number of events above which a dry run stops counting.
     pub(super) max_events: u64,
 }
@@ -78,7 +76,6 @@ impl<'a> CatchUp<'a> {
             only_unhandled: false,
             repeat: false,
             dry_run: false,
-            now: None,
             max_events: u64::MAX,
         }
     }
@@ -193,8 +190,8 @@ pub(super) async fn catch_up<S: OutboxStore + ?Sized>(
     reason: Option<&str>,
 ) -> Result<CatchUpReport, OperateError> {
     OperateError::check_texts(by, reason)?;
-    let CatchUp { handler, event, header, since, until, only_unhandled, repeat, dry_run, now, .. } = *request;
-    let control = store.control(now).await?;
+    let CatchUp { handler, event, header, since, until, only_unhandled, repeat, dry_run, .. } = *request;
+    let control = store.control().await?;
     let mut job = Job::new(control.handler(handler)?, since, by);
     job.event = event.map(str::to_owned);
     job.until = until;
@@ -202,7 +199,7 @@ pub(super) async fn catch_up<S: OutboxStore + ?Sized>(
     job.header = header.cloned();
     job.only_unhandled = only_unhandled;
     job.skips_repeats = !repeat;
-    let mut step = Step::new(job, &control, now);
+    let mut step = Step::new(job, &control);
     step.max_events = request.max_events;
     if !step.is_owed() {
         return Err(not_owed(&control, &step.job));
@@ -210,9 +207,9 @@ pub(super) async fn catch_up<S: OutboxStore + ?Sized>(
     // Finish the handler's earlier catch-ups first. Without a long-running relay, nothing else would finish them.
     let id = step.job.handler.clone();
     for earlier in control.catch_ups.iter().filter(|earlier| earlier.handler == id && !dry_run) {
-        finish(store, earlier.clone(), &control, now).await?;
+        finish(store, earlier.clone(), &control).await?;
         // Finishing can take seconds, during which a deploy can change the handler's subscriptions.
-        step.refresh(&store.control(now).await?);
+        step.refresh(&store.control().await?);
     }
     let counted = count(store, step.clone(), &control).await?;
     // A repeat of everything also takes the events that are dispatched meanwhile.
@@ -257,9 +254,8 @@ pub(crate) async fn finish<S: OutboxStore + ?Sized>(
     store: &S,
     job: Job,
     control: &Control,
-    now: Option<DateTime<Utc>>,
 ) -> Result<(), OperateError> {
-    let mut step = Step::new(job, control, now);
+    let mut step = Step::new(job, control);
     let keys = run(store, &mut step, RESUMED_BUSY_KEYS_TIMEOUT).await?;
     if step.reached == Reached::End {
         let handler = step.job.handler.clone();
@@ -307,7 +303,7 @@ async fn run<S: OutboxStore + ?Sized>(
             {
                 sleep(RETRY_DELAY).await;
                 // Meanwhile, a deploy can subscribe the handler to another event of these keys.
-                step.refresh(&store.control(step.now).await?);
+                step.refresh(&store.control().await?);
             }
             _ => return Ok(keys),
         }
@@ -333,8 +329,8 @@ async fn register<S: OutboxStore + ?Sized>(store: &S, step: &mut Step) -> Result
             control.record_catch_up(&step.job, step.selected_events());
         }
     };
-    store.update_registry(&RegistryUpdate { change: &change, now: step.now }).await?;
+    store.update_registry(&RegistryUpdate { change: &change }).await?;
     // Another catch-up of the handler can have begun at the same time.
-    step.refresh(&store.control(step.now).await?);
+    step.refresh(&store.control().await?);
     Ok(())
 }

@@ -204,7 +204,7 @@ pub(super) async fn retire<S: OutboxStore + ?Sized>(
     by: &str,
 ) -> Result<u64, OperateError> {
     OperateError::check_texts(by, None)?;
-    let control = store.control(None).await?;
+    let control = store.control().await?;
     let id = control.retirable(id, event)?;
     let is_selected = |read: &EventName| event.is_none_or(|name| read.name == name);
     let running = || OperateError::Running { id: id.to_owned() };
@@ -214,7 +214,7 @@ pub(super) async fn retire<S: OutboxStore + ?Sized>(
         }
     };
     let deleted = update_fully(store, &change).await?;
-    if store.control(None).await?.runs(id, is_selected) { Err(running()) } else { Ok(deleted) }
+    if store.control().await?.runs(id, is_selected) { Err(running()) } else { Ok(deleted) }
 }
 
 /// Applies `change` to the stored handler subscriptions, then deletes in batches the rows that were queued for
@@ -227,7 +227,7 @@ pub async fn update_fully<S: OutboxStore + ?Sized>(
     store: &S,
     change: &(dyn Fn(&mut Control) + Sync),
 ) -> Result<u64, StoreError> {
-    let mut update = RegistryUpdate { change, now: None };
+    let mut update = RegistryUpdate { change };
     let mut all = 0;
     loop {
         let deleted = store.update_registry(&update).await?;

@@ -86,7 +86,7 @@ impl HandlerHistory {
     /// The store's error.
     pub async fn read(store: &dyn OutboxOperator, shown: &RowDetails) -> Result<Vec<Self>, OperateError> {
         let rows = related_rows(store, shown).await?;
-        let control = store.control(None).await?;
+        let control = store.control().await?;
         let version = u16::try_from(shown.row.event_version).unwrap_or_default();
         let message =
             Message { event: EventName::stored(shown.row.event_type.clone(), version), rows, control };

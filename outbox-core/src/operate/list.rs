@@ -203,9 +203,8 @@ pub struct ListRequest<'a> {
     pub contents: bool,
     /// Also load the headers. Without `contents`, the payload in [`ListedRow::contents`] is empty.
     pub headers: bool,
-    /// Replaces the database's clock in tests.
-    #[doc(hidden)]
-    pub now: Option<DateTime<Utc>>,
+    /// The time at which the filter's time spans and states are evaluated, so that all pages agree. `None` is the store's time.
+    pub as_of: Option<DateTime<Utc>>,
 }
 
 impl<'a> ListRequest<'a> {
@@ -222,7 +221,7 @@ impl<'a> ListRequest<'a> {
             max_read: None,
             contents: false,
             headers: false,
-            now: None,
+            as_of: None,
         }
     }
 

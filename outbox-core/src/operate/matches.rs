@@ -43,7 +43,7 @@ const MAX_WINDOW_IDS: u32 = 100_000;
 #[derive(Clone, Debug)]
 pub struct Matches {
     filter: ListFilter,
-    now: Option<DateTime<Utc>>,
+    as_of: Option<DateTime<Utc>>,
     /// The last id that has been looked up.
     position: Option<RowId>,
     /// The ids that follow `position`.
@@ -75,7 +75,7 @@ impl Matches {
     /// Creates a cursor that begins at the oldest row.
     pub fn new(filter: &ListFilter) -> Self {
         let next_window = Some(MAX_WINDOW_IDS);
-        Self { filter: filter.clone(), now: None, position: None, window: VecDeque::new(), next_window }
+        Self { filter: filter.clone(), as_of: None, position: None, window: VecDeque::new(), next_window }
     }
 
     /// Begins after this row instead.
@@ -93,7 +93,7 @@ impl Matches {
     /// Evaluates the filter's time spans and states at `now`, instead of the database's clock at each query.
     #[must_use]
     pub fn at(self, now: Option<DateTime<Utc>>) -> Self {
-        Self { now, ..self }
+        Self { as_of: now, ..self }
     }
 
     /// Leaves out the rows that were stored, or became dead letters, at `time` or later. Implies [`at`](Self::at).
@@ -124,7 +124,7 @@ impl Matches {
     ///
     /// The store's error. The call can be repeated.
     pub async fn next(&mut self, store: &dyn OutboxOperator) -> Result<Option<MatchedRows>, StoreError> {
-        let request = ListRequest { now: self.now, ..ListRequest::new(&self.filter) };
+        let request = ListRequest { as_of: self.as_of, ..ListRequest::new(&self.filter) };
         if let Some(limit) = self.next_window.filter(|_| self.window.is_empty()) {
             self.window =
                 store.candidates(&ListRequest { after: self.position, limit, ..request }).await?.into();

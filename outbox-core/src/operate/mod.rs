@@ -73,7 +73,6 @@ pub(crate) use undeclared::{UndeclaredOccurrence, renamed_schedules, undeclared_
 use crate::store::{OutboxStore, StoreError};
 use crate::{event::MessageId, row::RowId};
 use async_trait::async_trait;
-use chrono::{DateTime, Utc};
 use errors::LastFailure;
 
 /// Operator actions on an outbox.
@@ -109,7 +108,7 @@ pub trait OutboxOperator: OutboxStore {
         by: &str,
         reason: Option<&str>,
     ) -> Result<RowId, OperateError> {
-        repair::repair_one(self, Repair::Replay { repeat, by, reason }, id, None).await
+        repair::repair_one(self, Repair::Replay { repeat, by, reason }, id).await
     }
 
     /// Replays, skips or retries these rows in this order, with the checks of the method for one row. Returns a report for each.
@@ -127,7 +126,7 @@ pub trait OutboxOperator: OutboxStore {
     }
 
     /// Carries out one transaction of [`repair`](Self::repair). For stores: `ids` are distinct and of one table, and the texts are
-    /// valid. `now` replaces the database's clock.
+    /// valid.
     ///
     /// Returns the [result](RepairReport::result) of each row in the order of `ids`. A store may handle only the first rows, and
     /// at least one, if the transaction would be too large.
@@ -139,7 +138,6 @@ pub trait OutboxOperator: OutboxStore {
         &self,
         repair: Repair<'_>,
         ids: &[RowId],
-        now: Option<DateTime<Utc>>,
     ) -> Result<Vec<Result<RowId, OperateError>>, StoreError>;
 
     /// Processes a dispatched event or a dead letter once more, **which repeats its effects.** Returns the row of a new
@@ -242,18 +240,7 @@ pub trait OutboxOperator: OutboxStore {
     /// [`OperateError::State`] if a relay has the row, or if it is dispatched, already resolved, or replayed (skip the replay
     /// instead); the store's error.
     async fn skip(&self, id: RowId, by: &str, reason: Option<&str>) -> Result<(), OperateError> {
-        self.skip_at(id, by, reason, None).await
-    }
-
-    /// Like [`skip`](Self::skip), but `now` replaces the database's clock.
-    async fn skip_at(
-        &self,
-        id: RowId,
-        by: &str,
-        reason: Option<&str>,
-        now: Option<DateTime<Utc>>,
-    ) -> Result<(), OperateError> {
-        repair::repair_one(self, Repair::Skip { by, reason }, id, now).await.map(drop)
+        repair::repair_one(self, Repair::Skip { by, reason }, id).await.map(drop)
     }
 
     /// Ends the backoff of a pending row, which makes it due now.
@@ -262,12 +249,7 @@ pub trait OutboxOperator: OutboxStore {
     ///
     /// [`OperateError::State`] unless the row is pending; the store's error.
     async fn retry_now(&self, id: RowId) -> Result<(), OperateError> {
-        self.retry_now_at(id, None).await
-    }
-
-    /// Like [`retry_now`](Self::retry_now), but `now` replaces the database's clock.
-    async fn retry_now_at(&self, id: RowId, now: Option<DateTime<Utc>>) -> Result<(), OperateError> {
-        repair::repair_one(self, Repair::RetryNow, id, now).await.map(drop)
+        repair::repair_one(self, Repair::RetryNow, id).await.map(drop)
     }
 
     /// Releases a crashed relay's claim on a row. Use it for events that no relay handles any more; relays recover
@@ -277,12 +259,7 @@ pub trait OutboxOperator: OutboxStore {
     ///
     /// [`OperateError::State`] unless the row is claimed and its lease has expired by the database's clock; the store's
     /// error.
-    async fn release(&self, id: RowId) -> Result<(), OperateError> {
-        self.release_at(id, None).await
-    }
-
-    /// Like [`release`](Self::release), but `now` replaces the database's clock.
-    async fn release_at(&self, id: RowId, now: Option<DateTime<Utc>>) -> Result<(), OperateError>;
+    async fn release(&self, id: RowId) -> Result<(), OperateError>;
 
     /// Lists up to `limit` blocked ordering keys, those behind dead letters first. It checks a few thousand keys, so it may
     /// miss some in a larger outbox.
@@ -290,16 +267,7 @@ pub trait OutboxOperator: OutboxStore {
     /// # Errors
     ///
     /// The store's error.
-    async fn blocked_keys(&self, limit: u32) -> Result<Vec<BlockedKey>, StoreError> {
-        self.blocked_keys_at(limit, None).await
-    }
-
-    /// Like [`blocked_keys`](Self::blocked_keys), but `now` replaces the database's clock.
-    async fn blocked_keys_at(
-        &self,
-        limit: u32,
-        now: Option<DateTime<Utc>>,
-    ) -> Result<Vec<BlockedKey>, StoreError>;
+    async fn blocked_keys(&self, limit: u32) -> Result<Vec<BlockedKey>, StoreError>;
 
     /// Counts the backlog, dead letters and blocked keys. The cost grows with the number of events and of unfinished rows,
     /// up to [`EventSignals::MAX_COUNTED`] for each event, and not with history.
@@ -307,12 +275,7 @@ pub trait OutboxOperator: OutboxStore {
     /// # Errors
     ///
     /// The store's error.
-    async fn signals(&self) -> Result<Signals, StoreError> {
-        self.signals_at(None).await
-    }
-
-    /// Like [`signals`](Self::signals), but `now` replaces the database's clock.
-    async fn signals_at(&self, now: Option<DateTime<Utc>>) -> Result<Signals, StoreError>;
+    async fn signals(&self) -> Result<Signals, StoreError>;
 
     /// Lists a page of rows, sorted by id: first the outbox, then the deliveries. Unreadable rows are reported in
     /// [`ListPage::unreadable`].

@@ -20,15 +20,12 @@ pub struct PublishAgain<'a> {
     pub limit: u32,
     /// Whether to only count the selected events, without publishing them.
     pub dry_run: bool,
-    /// Replaces the database's clock in tests.
-    #[doc(hidden)]
-    pub now: Option<DateTime<Utc>>,
 }
 
 impl<'a> PublishAgain<'a> {
     /// Selects all events that this publication has sent since this time, with a limit of 10,000.
     pub fn new(publication: &'a str, since: DateTime<Utc>) -> Self {
-        Self { publication, event: None, since, until: None, limit: 10_000, dry_run: false, now: None }
+        Self { publication, event: None, since, until: None, limit: 10_000, dry_run: false }
     }
 
     /// Queues the selected events with a catch-up, and returns their number.
@@ -39,7 +36,7 @@ impl<'a> PublishAgain<'a> {
         reason: Option<&str>,
     ) -> Result<u64, OperateError> {
         OperateError::check_texts(by, reason)?;
-        self.check_publication(&store.control(self.now).await?)?;
+        self.check_publication(&store.control().await?)?;
         let bounded = CatchUp { max_events: self.limit.into(), ..self.request(true) };
         let counted = store.catch_up(&bounded, by, None).await?;
         if counted.events > u64::from(self.limit) {
@@ -83,7 +80,7 @@ impl<'a> PublishAgain<'a> {
     }
 
     fn request(&self, dry_run: bool) -> CatchUp<'a> {
-        let Self { publication: handler, event, since, until, now, .. } = *self;
-        CatchUp { event, until, repeat: true, dry_run, now, ..CatchUp::new(handler, since) }
+        let Self { publication: handler, event, since, until, .. } = *self;
+        CatchUp { event, until, repeat: true, dry_run, ..CatchUp::new(handler, since) }
     }
 }

@@ -8,7 +8,6 @@ use crate::{
     row::RowId,
     store::{Repeat, StoreError, StoreErrorKind},
 };
-use chrono::{DateTime, Utc};
 use std::collections::BTreeSet;
 
 /// The number of parts into which a batch is split when it meets a lock. Two splits, and so two timeouts, lead to the locked row.
@@ -125,7 +124,7 @@ impl RepairSteps {
         let size = if self.reported < until { size } else { Repair::MAX_BATCH_ROWS };
         let batch = next_batch(&self.ids[self.reported..], size);
         let Some(&first) = batch.first() else { return Ok(Vec::new()) };
-        match store.repair_batch(repair, batch, None).await.and_then(with_results) {
+        match store.repair_batch(repair, batch).await.and_then(with_results) {
             Ok(results) => {
                 let report = |(id, result): (&RowId, _)| RepairReport { id: *id, result };
                 let reports: Vec<_> = batch.iter().zip(results).map(report).collect();
@@ -163,10 +162,9 @@ pub(super) async fn repair_one(
     store: &(impl OutboxOperator + ?Sized),
     repair: Repair<'_>,
     id: RowId,
-    now: Option<DateTime<Utc>>,
 ) -> Result<RowId, OperateError> {
     repair.check_texts()?;
-    store.repair_batch(repair, &[id], now).await.and_then(with_results)?.swap_remove(0)
+    store.repair_batch(repair, &[id]).await.and_then(with_results)?.swap_remove(0)
 }
 
 /// Returns up to `size` of the first ids. They are distinct, and belong to one table.

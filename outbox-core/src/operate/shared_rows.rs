@@ -30,7 +30,7 @@ impl Signals {
         let mut request = ListRequest {
             limit: ListRequest::MAX_LIMIT,
             max_read: Some(EventSignals::MAX_COUNTED),
-            now: Some(self.at),
+            as_of: Some(self.at),
             ..ListRequest::new(&filter)
         };
         for _ in 0..EventSignals::MAX_COUNTED / ListRequest::MAX_LIMIT {

@@ -52,7 +52,7 @@ pub(crate) async fn renamed_schedules(
     if cursors.is_empty() {
         return Ok(risks);
     }
-    let control = store.control(None).await?;
+    let control = store.control().await?;
     for (former, cursor) in cursors {
         let Some((row, due)) = stored_occurrence(store, &former, &cursor, &control).await? else { continue };
         for (schedule, cursor) in &own {

@@ -172,9 +172,8 @@ impl<'a> PendingCall<'a> {
     /// Notes in the ticket how much longer the event may be retried, if the handler limits the age of its events.
     async fn read_age_budget(&mut self) {
         let Some(age_limit) = self.entry.age_limit else { return };
-        let RelayShared { store, now, .. } = self.shared;
         let message = self.rows[0].message(self.shared, self.entry);
-        self.ticket.age_budget = Some(Box::pin(age_limit.left(&**store, &message, *now)).await);
+        self.ticket.age_budget = Some(Box::pin(age_limit.left(&*self.shared.store, &message)).await);
     }
 
     /// Postpones a single row if a pause or an open circuit prevents the call. The rows of a batch get no result.

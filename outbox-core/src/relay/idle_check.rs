@@ -77,9 +77,7 @@ impl IdleCheck {
             ))
         });
         let began = Instant::now();
-        let result =
-            with_time_limit(STORE_TIMEOUT, shared.store.may_have_due_rows(&routes.concat(), shared.now))
-                .await;
+        let result = with_time_limit(STORE_TIMEOUT, shared.store.may_have_due_rows(&routes.concat())).await;
         let is_slow = began.elapsed() > SLOW_CHECK;
         if is_slow {
             self.slow_at = Some(Instant::now());

@@ -20,7 +20,6 @@ use crate::{
     },
     tuning::{BUSY_MARK_DELAY, MARK_DELAY, MARK_RETRY_DELAY, MAX_CONCURRENT_WRITES, MAX_MARK_RETRIES},
 };
-use chrono::{DateTime, Utc};
 use std::{
     collections::{BTreeSet, HashMap},
     error::Error,
@@ -131,7 +130,6 @@ fn in_order(mut marks: Vec<PendingMark>) -> (Vec<PendingMark>, Vec<PendingMark>)
 /// Buffers marks, and writes them to the store in batches.
 pub(crate) struct Marks {
     store: Arc<dyn OutboxStore>,
-    now: Option<DateTime<Utc>>,
     batch: usize,
     waiting: Vec<PendingMark>,
     /// Marks that can't be written until an earlier mark of their ordering key is written.
@@ -180,10 +178,9 @@ impl WriteOutcome {
 }
 
 impl Marks {
-    pub(crate) fn new(store: Arc<dyn OutboxStore>, batch: usize, now: Option<DateTime<Utc>>) -> Self {
+    pub(crate) fn new(store: Arc<dyn OutboxStore>, batch: usize) -> Self {
         Self {
             store,
-            now,
             batch,
             waiting: Vec::new(),
             behind: Vec::new(),
@@ -274,7 +271,6 @@ impl Marks {
 
     fn spawn(&mut self, marks: Vec<PendingMark>, is_locked_retry: bool) {
         let store = self.store.clone();
-        let now = self.now;
         let span = tracing::debug_span!("outbox.mark", rows = marks.len());
         let frees = freed_by(&marks);
         let awaited = marks.iter().flat_map(|pending| &pending.awaited).cloned().collect();
@@ -283,7 +279,7 @@ impl Marks {
         runs.dedup_by(|a, b| Arc::ptr_eq(a, b));
         let count = marks.len();
         let write = async move {
-            WriteOutcome { frees, awaited, is_locked_retry, ..write_batch(&*store, marks, now).await }
+            WriteOutcome { frees, awaited, is_locked_retry, ..write_batch(&*store, marks).await }
         };
         self.runs_of_write
             .insert(self.writes.spawn(Origin::inherit(write.instrument(span))).id(), (runs, count));
@@ -341,13 +337,9 @@ impl Marks {
     }
 }
 
-async fn write_batch(
-    store: &dyn OutboxStore,
-    marks: Vec<PendingMark>,
-    now: Option<DateTime<Utc>>,
-) -> WriteOutcome {
+async fn write_batch(store: &dyn OutboxStore, marks: Vec<PendingMark>) -> WriteOutcome {
     let batch: Vec<_> = marks.iter().map(|pending| pending.mark.clone()).collect();
-    let written = with_time_limit(LOCK_TIMEOUT, store.mark(&batch, now)).await;
+    let written = with_time_limit(LOCK_TIMEOUT, store.mark(&batch)).await;
 
     // If some rows are locked, the store has written the other marks, although it returns an error.
     let held_up = written.as_ref().err().and_then(|error| error.source()?.downcast_ref::<MarksHeldUp>());
@@ -373,7 +365,7 @@ async fn write_batch(
         // A mark that the database rejects must not prevent the others.
         Err(error) if !error.is_transient() && !error.needs_setup() => {
             log_failure("mark", &error);
-            write_one_by_one(store, marks, now).await
+            write_one_by_one(store, marks).await
         }
         Err(error) => WriteOutcome { error: Some(error), retry: retries(marks), ..WriteOutcome::default() },
     }
@@ -409,11 +401,7 @@ fn retries(marks: Vec<PendingMark>) -> Vec<PendingMark> {
 
 /// Writes marks one by one. Those that the database keeps rejecting are dropped, and their rows are recovered when the
 /// leases expire.
-async fn write_one_by_one(
-    store: &dyn OutboxStore,
-    marks: Vec<PendingMark>,
-    now: Option<DateTime<Utc>>,
-) -> WriteOutcome {
+async fn write_one_by_one(store: &dyn OutboxStore, marks: Vec<PendingMark>) -> WriteOutcome {
     let mut written = WriteOutcome::default();
     let mut marks = marks.into_iter();
     while let Some(pending) = marks.next() {
@@ -426,7 +414,7 @@ async fn write_one_by_one(
             continue;
         }
 
-        let written_alone = store.mark(std::slice::from_ref(&pending.mark), now);
+        let written_alone = store.mark(std::slice::from_ref(&pending.mark));
         let error = match with_time_limit(LOCK_TIMEOUT, written_alone).await {
             Ok(report) => {
                 written.results.extend(stored_results(store, vec![pending], report.lost).await);

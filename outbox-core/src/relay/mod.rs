@@ -48,6 +48,7 @@ mod wake;
 
 pub(crate) use config::is_of_this_process;
 pub use config::{ConfigError, RelayConfig, Retention};
+pub(crate) use gate::Gates;
 pub use health::{HealthStatus, RelayHealth};
 pub use report::PassReport;
 pub(crate) use risk_watch::{RiskGate, RiskWatch};
@@ -63,7 +64,6 @@ use crate::{
     row::DeadLetter,
     store::{Control, LOCK_TIMEOUT, OutboxStore, RegistryUpdate, StoreError, with_time_limit},
 };
-use chrono::{DateTime, Utc};
 use shutdown::Shutdown;
 use std::{
     fmt,
@@ -273,17 +273,16 @@ impl<S: OutboxStore> Relay<S> {
     /// The errors of [`run`](Self::run), and any error of the store during the pass. Rows that were claimed by then are
     /// recovered when their leases expire.
     pub async fn pass(&self) -> Result<PassReport, RelayError> {
-        self.pass_at(None).await
+        self.pass_through(Arc::new(Gates::new(&self.router, &self.config)), false).await
     }
 
-    /// Makes a single pass at the given time instead of the database's.
-    ///
-    /// # Errors
-    ///
-    /// The errors of [`pass`](Self::pass).
-    #[doc(hidden)]
-    pub async fn pass_at(&self, now: Option<DateTime<Utc>>) -> Result<PassReport, RelayError> {
-        self.to_dyn().boxed_pass(now).await
+    /// Makes a pass with the circuits of earlier ones. With `retries_early`, it first makes the rows of recovered handlers due.
+    pub(crate) async fn pass_through(
+        &self,
+        gates: Arc<Gates>,
+        retries_early: bool,
+    ) -> Result<PassReport, RelayError> {
+        self.to_dyn().boxed_pass(gates, retries_early).await
     }
 
     /// Registers the handlers that other processes run on these tables, for a process that doesn't run this relay.
@@ -293,7 +292,7 @@ impl<S: OutboxStore> Relay<S> {
         }
         let change =
             |control: &mut Control| peers::register_others(control, &self.router, &self.config.program);
-        let update = RegistryUpdate { change: &change, now: None };
+        let update = RegistryUpdate { change: &change };
         let register = async {
             let store = self.to_dyn().store;
             store.check().await?;

@@ -15,7 +15,7 @@ pub(super) async fn request_permits(
 ) -> Result<Permits, StoreError> {
     let entry = shared.router.entry(handler);
     let Some(rate) = entry.rate else { return Ok(Permits::default()) };
-    let request = PermitRequest { handler: &entry.id, rate, wanted, now: shared.now };
+    let request = PermitRequest { handler: &entry.id, rate, wanted };
     with_time_limit(STORE_TIMEOUT, shared.store.take_permits(&request)).await
 }
 

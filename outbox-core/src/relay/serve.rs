@@ -16,12 +16,12 @@ use super::{
     upkeep::{CHECK_SETUP, Schedules, Upkeep},
 };
 use crate::{
+    clock::test_time,
     origin::log,
     risk::{RiskScope, SetupRisks},
     store::{Control, LOCK_TIMEOUT, OutboxStore, STORE_TIMEOUT, StoreErrorKind, with_time_limit},
     tuning::{CLEANUP_TIMEOUT, FINAL_WRITE_TIMEOUT, MAX_RISK_CHECK_DELAY, RISK_CHECK_TIMEOUT},
 };
-use chrono::{DateTime, Utc};
 use std::{future::pending, sync::Arc, time::Duration};
 use tokio::{sync::watch, time::timeout};
 
@@ -36,15 +36,20 @@ impl Relay<dyn OutboxStore> {
         Box::pin(self.store.origin().scope(async move { self.serve(shutdown, started).await }))
     }
 
-    pub(super) fn boxed_pass(self, now: Option<DateTime<Utc>>) -> Boxed<Result<PassReport, RelayError>> {
-        Box::pin(self.store.origin().scope(async move { self.make_pass(now).await }))
+    pub(super) fn boxed_pass(
+        self,
+        gates: Arc<Gates>,
+        retries_early: bool,
+    ) -> Boxed<Result<PassReport, RelayError>> {
+        Box::pin(self.store.origin().scope(async move { self.make_pass(gates, retries_early).await }))
     }
 
     async fn serve(&self, mut shutdown: Shutdown, started: impl FnOnce()) -> Result<(), RelayError> {
         let starting = async {
             self.check_parts().await?;
             let risks = self.check_risks(RISK_CHECK_TIMEOUT).await?;
-            let (peers, control) = self.start(None).await?;
+            let (peers, control) =
+                self.start(Arc::new(Gates::new(&self.router, &self.config)), false).await?;
             destinations::check(&self.router).await?;
             peers.join(&control).await?;
             Ok::<_, RelayError>((peers, risks))
@@ -118,12 +123,12 @@ impl Relay<dyn OutboxStore> {
         Ok(Some(risks))
     }
 
-    async fn make_pass(&self, now: Option<DateTime<Utc>>) -> Result<PassReport, RelayError> {
+    async fn make_pass(&self, gates: Arc<Gates>, retries_early: bool) -> Result<PassReport, RelayError> {
         self.check_parts().await?;
         if !self.risk_gate.is_open() {
             self.check_risks(MAX_RISK_CHECK_DELAY).await?;
         }
-        let (peers, control) = self.start(now).await?;
+        let (peers, control) = self.start(gates, test_time().is_some()).await?;
         peers.register_for_pass(control).await?;
         let (_, occurrences) = Box::pin(Schedules::new(None).store_occurrences(&peers)).await;
         let mut pump = Pump::new(&peers, RecoverySchedule::new(self.config.lease));
@@ -131,6 +136,9 @@ impl Relay<dyn OutboxStore> {
         let is_abandoned = peers.plan().has_abandoned_catch_up;
         let caught_up = if is_abandoned { Box::pin(upkeep.finish_abandoned()).await } else { Ok(()) };
         let (_stop, stopped) = watch::channel(false);
+        if retries_early {
+            Box::pin(upkeep.retry_failing(&stopped)).await?;
+        }
         let report = tokio::select! {
             biased;
             report = pump.pass() => report?,
@@ -155,7 +163,7 @@ impl Relay<dyn OutboxStore> {
     }
 
     /// Builds the relay's shared state, and lets the store repair its tables.
-    async fn start(&self, now: Option<DateTime<Utc>>) -> Result<(Arc<Peers>, Control), RelayError> {
+    async fn start(&self, gates: Arc<Gates>, is_test: bool) -> Result<(Arc<Peers>, Control), RelayError> {
         if self.router.routes().is_empty() {
             log!(
                 warn,
@@ -168,11 +176,11 @@ impl Relay<dyn OutboxStore> {
             config: self.config.clone(),
             name: self.config.unique_name(),
             leases: Leases::new(self.config.lease),
-            gates: Gates::new(&self.router, &self.config),
+            gates,
             outage: OutageBackoff::default(),
             health: self.health.clone(),
             observers: self.observers.clone(),
-            now,
+            is_test,
         });
         match with_time_limit(LOCK_TIMEOUT, self.store.check_setup()).await {
             Err(error) if error.kind() == StoreErrorKind::Setup => return Err(error.into()),

@@ -12,7 +12,6 @@ use crate::{
     store::{OutboxStore, StoreError},
     tuning::{MAX_HELD_BATCHES, MAX_HELD_BATCHES_OF_ONE_WRITER},
 };
-use chrono::{DateTime, Utc};
 use std::sync::Arc;
 
 /// The store, settings and state that the loop, the tasks and the background maintenance of a relay share.
@@ -23,12 +22,12 @@ pub(super) struct RelayShared {
     /// The name under which this relay appears in the tables.
     pub(super) name: String,
     pub(super) leases: Leases,
-    pub(super) gates: Gates,
+    pub(super) gates: Arc<Gates>,
     pub(super) outage: OutageBackoff,
     pub(super) health: RelayHealth,
     pub(super) observers: Observers,
-    /// A fixed time that replaces the database's clock in tests.
-    pub(super) now: Option<DateTime<Utc>>,
+    /// Whether this is a pass on the clock of a test.
+    pub(super) is_test: bool,
 }
 
 impl RelayShared {

@@ -6,7 +6,6 @@ use crate::{
     row::{ErrorClass, Failure},
     store::{OutboxStore, STORE_TIMEOUT, with_time_limit},
 };
-use chrono::{DateTime, Utc};
 use std::time::Duration;
 
 /// The age up to which a handler's events may keep failing or waiting for its circuit.
@@ -26,15 +25,10 @@ pub(crate) struct AgeBudget {
 impl AgeLimit {
     /// Returns the time until a message reaches the age limit. If the message appears too old, the store is queried for
     /// the age of its row, because the period restarts when an operator has an old event delivered again.
-    pub(crate) async fn left(
-        self,
-        store: &dyn OutboxStore,
-        message: &MessageContext,
-        now: Option<DateTime<Utc>>,
-    ) -> AgeBudget {
+    pub(crate) async fn left(self, store: &dyn OutboxStore, message: &MessageContext) -> AgeBudget {
         let mut age = (self.age)(message);
         if age >= self.limit {
-            match with_time_limit(STORE_TIMEOUT, store.age_of(message.row().id, now)).await {
+            match with_time_limit(STORE_TIMEOUT, store.age_of(message.row().id)).await {
                 Ok(stored) => age = stored.unwrap_or(age),
                 Err(error) => {
                     log!(warn, %error, "the age of an event is unknown, so it isn't given up yet");

@@ -87,7 +87,7 @@ impl<S: OutboxStore + OutboxOperator> Assembled<S> {
         if self.relay.router().names_in_build().any(|name| name == id) {
             return Ok(true);
         }
-        Ok(with_time_limit(LOCK_TIMEOUT, self.relay.store().control(None)).await?.has_subscriber(id))
+        Ok(with_time_limit(LOCK_TIMEOUT, self.relay.store().control()).await?.has_subscriber(id))
     }
 
     /// Returns the most similar id among the handlers of the service's own events, for suggestions in error messages.

@@ -79,8 +79,6 @@ pub struct Step {
     pub(crate) max_events: u64,
     /// How far the scan got in the last step.
     pub reached: Reached,
-    /// Replaces the database's clock in tests.
-    pub now: Option<DateTime<Utc>>,
     /// The event types that the handler subscribes to, each with the versions that it must not receive.
     events: BTreeMap<String, BTreeSet<u16>>,
     /// The event types that the handler subscribes to, including those that the job doesn't select.
@@ -113,7 +111,7 @@ pub struct Step {
 
 impl Step {
     /// Creates the next step of a catch-up, whose `job` is new or read from the store.
-    pub fn new(job: Job, control: &Control, now: Option<DateTime<Utc>>) -> Self {
+    pub fn new(job: Job, control: &Control) -> Self {
         let is_stored = !job.token.is_empty();
         let mut step = Self {
             job,
@@ -124,7 +122,6 @@ impl Step {
             candidates: None,
             max_events: u64::MAX,
             reached: Reached::Row,
-            now,
             events: BTreeMap::new(),
             names: BTreeSet::new(),
             renamed_to: None,

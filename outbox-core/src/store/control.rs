@@ -137,8 +137,6 @@ pub struct Announcement<'a> {
     /// Whether this heartbeat has content that is new to other relays. If so, the store changes [`Control::version`] in
     /// the same transaction, so that they reload it.
     pub is_new: bool,
-    /// Replaces the database's clock in tests.
-    pub now: Option<DateTime<Utc>>,
 }
 
 /// A relay whose [`Announcement`] hasn't expired.
@@ -364,8 +362,6 @@ pub struct RegistryUpdate<'a> {
     /// The function that edits [`Control::registry`] and adds to [`Control::queues`]. The store can call the function
     /// again after a transaction conflict.
     pub change: &'a (dyn Fn(&mut Control) + Sync),
-    /// Replaces the database's clock in tests.
-    pub now: Option<DateTime<Utc>>,
 }
 
 impl RegistryUpdate<'_> {

@@ -65,7 +65,7 @@ use std::{
 
 /// The storage side of a relay.
 ///
-/// All times are the database's; a `now` in a request replaces its clock in tests. Every method can be dropped while it
+/// All times are the database's; in tests, [`test_time`](crate::spi::test_time) replaces its clock. Every method can be dropped while it
 /// runs: rows of a dropped claim are recovered when their lease expires, and a dropped mark is either written or not.
 ///
 /// **Oldest first:** a claim takes the rows that became due first. Rows that can't be claimed, because of their
@@ -152,7 +152,7 @@ pub trait OutboxStore: Send + Sync + 'static {
     async fn recover(&self, request: &ClaimRequest<'_>, recovery: Recovery) -> Result<Claimed, StoreError>;
 
     /// Returns whether a claim or a recovery of these events could find a row. An idle relay calls it instead of them. `routes` can
-    /// name both events and [deliveries](delivery::queue_name). `now` replaces the clock in tests.
+    /// name both events and [deliveries](delivery::queue_name).
     ///
     /// It may wrongly return true, but never false. It only reads, and should take one request. A store whose claims are as cheap
     /// as such a check returns true.
@@ -160,11 +160,7 @@ pub trait OutboxStore: Send + Sync + 'static {
     /// # Errors
     ///
     /// The database's error. The relay then polls.
-    async fn may_have_due_rows(
-        &self,
-        routes: &[EventName],
-        now: Option<DateTime<Utc>>,
-    ) -> Result<bool, StoreError>;
+    async fn may_have_due_rows(&self, routes: &[EventName]) -> Result<bool, StoreError>;
 
     /// Writes the results of claimed rows, each under its lease token. A row whose token has changed is left alone and
     /// counted as lost. The later rows of its key are released, and counted too.
@@ -173,7 +169,7 @@ pub trait OutboxStore: Send + Sync + 'static {
     ///
     /// The database's error; the call can be retried. If the error's source is [`MarksHeldUp`], only the rows that it
     /// lists need the retry.
-    async fn mark(&self, marks: &[Mark], now: Option<DateTime<Utc>>) -> Result<MarkReport, StoreError>;
+    async fn mark(&self, marks: &[Mark]) -> Result<MarkReport, StoreError>;
 
     /// Extends leases. An expired lease isn't lost until another relay claims the row. Rows that another transaction
     /// has locked are skipped, so that the other leases don't expire during a lock wait.
@@ -237,7 +233,7 @@ pub trait OutboxStore: Send + Sync + 'static {
     /// # Errors
     ///
     /// The database's error.
-    async fn control(&self, now: Option<DateTime<Utc>>) -> Result<Control, StoreError>;
+    async fn control(&self) -> Result<Control, StoreError>;
 
     /// Changes the stored subscriptions of handlers, while no other change or new relay announcement can happen. The
     /// same transaction deletes a batch of deliveries whose subscriptions have [ended](Control::ended), and closes
@@ -323,20 +319,20 @@ pub trait OutboxStore: Send + Sync + 'static {
     async fn unfinished_events(&self) -> Result<BTreeSet<EventName>, StoreError>;
 
     /// Makes rows due that wait only because the database's clock was ahead when they were stored, by more than
-    /// [`CLOCK_TOLERANCE`]. Returns their number; call it again if that isn't 0. `now` replaces the clock in tests.
+    /// [`CLOCK_TOLERANCE`]. Returns their number; call it again if that isn't 0.
     ///
     /// # Errors
     ///
     /// The database's error.
-    async fn correct_due_times(&self, now: Option<DateTime<Utc>>) -> Result<u64, StoreError>;
+    async fn correct_due_times(&self) -> Result<u64, StoreError>;
 
     /// Returns how long ago a row was stored, or `None` if the row doesn't exist. A delivery that a catch-up has made
-    /// has the timestamps of its event, so its age counts from its first failure. `now` replaces the clock in tests.
+    /// has the timestamps of its event, so its age counts from its first failure.
     ///
     /// # Errors
     ///
     /// The database's error.
-    async fn age_of(&self, id: RowId, now: Option<DateTime<Utc>>) -> Result<Option<Duration>, StoreError>;
+    async fn age_of(&self, id: RowId) -> Result<Option<Duration>, StoreError>;
 
     /// Finds the newest row of a message: its last replay, if there is one.
     ///

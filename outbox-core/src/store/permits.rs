@@ -29,8 +29,6 @@ pub struct PermitRequest<'a> {
     pub rate: Rate,
     /// Maximum number of permits to take, one for each handler call. With 0, the store writes nothing.
     pub wanted: u32,
-    /// Replaces the database's clock in tests.
-    pub now: Option<DateTime<Utc>>,
 }
 
 /// The answer to a [`PermitRequest`].
@@ -68,7 +66,7 @@ mod tests {
 
     /// Takes all available permits at each of `times`, in milliseconds, and returns the number granted each time.
     fn taken(rate: Rate, times: impl IntoIterator<Item = i64>) -> Vec<u32> {
-        let request = PermitRequest { handler: "a.b", rate, wanted: u32::MAX, now: None };
+        let request = PermitRequest { handler: "a.b", rate, wanted: u32::MAX };
         let mut last = 0;
         let take = |millis: i64| {
             let permits;

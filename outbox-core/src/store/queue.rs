@@ -354,7 +354,6 @@ mod tests {
             routes,
             proceed: &[],
             since: None,
-            now: None,
         }
     }
 

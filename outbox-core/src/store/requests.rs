@@ -32,8 +32,6 @@ pub struct ClaimRequest<'a> {
     /// A cursor: the claim skips rows that became due before this time. A relay that has claimed all older rows sets
     /// it, so the database doesn't scan their dead index entries, which remain while an old transaction is open.
     pub since: Option<DateTime<Utc>>,
-    /// Replaces the database's clock in tests.
-    pub now: Option<DateTime<Utc>>,
 }
 
 /// The result of a claim.
@@ -93,8 +91,6 @@ pub struct Renewal<'a> {
     pub rows: &'a [(RowId, LeaseToken)],
     /// How long the leases last from now.
     pub lease: Duration,
-    /// Replaces the database's clock in tests.
-    pub now: Option<DateTime<Utc>>,
 }
 
 /// The leases that a renewal couldn't extend.
@@ -136,8 +132,6 @@ pub struct RetryFailing<'a> {
     pub longest_delay: Duration,
     /// Maximum number of rows to retry early.
     pub limit: u32,
-    /// Replaces the database's clock in tests.
-    pub now: Option<DateTime<Utc>>,
 }
 
 /// The result of a request to retry a handler's failing rows before their backoff ends.
@@ -158,8 +152,6 @@ pub struct Purge {
     pub older_than: Duration,
     /// Maximum number of rows to delete.
     pub limit: u32,
-    /// Replaces the database's clock in tests.
-    pub now: Option<DateTime<Utc>>,
 }
 
 /// The result of a purge.

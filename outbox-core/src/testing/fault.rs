@@ -132,9 +132,9 @@ impl<S: Inspect> OutboxStore for FaultyStore<S> {
         Ok(claimed)
     }
 
-    async fn mark(&self, marks: &[Mark], now: Option<DateTime<Utc>>) -> Result<MarkReport, StoreError> {
+    async fn mark(&self, marks: &[Mark]) -> Result<MarkReport, StoreError> {
         self.faults.reached(FaultPoint::BeforeMark).await;
-        let report = self.store.mark(marks, now).await?;
+        let report = self.store.mark(marks).await?;
         self.faults.reached(FaultPoint::AfterMark).await;
         Ok(report)
     }
@@ -159,8 +159,8 @@ impl<S: Inspect> OutboxStore for FaultyStore<S> {
         self.store.withdraw(relay).await
     }
 
-    async fn control(&self, now: Option<DateTime<Utc>>) -> Result<Control, StoreError> {
-        self.store.control(now).await
+    async fn control(&self) -> Result<Control, StoreError> {
+        self.store.control().await
     }
 
     async fn update_registry(&self, update: &RegistryUpdate<'_>) -> Result<u64, StoreError> {
@@ -183,8 +183,8 @@ impl<S: Inspect> OutboxStore for FaultyStore<S> {
         self.store.catch_up_step(step).await
     }
 
-    async fn correct_due_times(&self, now: Option<DateTime<Utc>>) -> Result<u64, StoreError> {
-        self.store.correct_due_times(now).await
+    async fn correct_due_times(&self) -> Result<u64, StoreError> {
+        self.store.correct_due_times().await
     }
 
     async fn clock(&self) -> Result<DateTime<Utc>, StoreError> {
@@ -225,16 +225,12 @@ impl<S: Inspect> OutboxStore for FaultyStore<S> {
         self.store.unfinished_events().await
     }
 
-    async fn age_of(&self, id: RowId, now: Option<DateTime<Utc>>) -> Result<Option<Duration>, StoreError> {
-        self.store.age_of(id, now).await
+    async fn age_of(&self, id: RowId) -> Result<Option<Duration>, StoreError> {
+        self.store.age_of(id).await
     }
 
-    async fn may_have_due_rows(
-        &self,
-        routes: &[EventName],
-        now: Option<DateTime<Utc>>,
-    ) -> Result<bool, StoreError> {
-        self.store.may_have_due_rows(routes, now).await
+    async fn may_have_due_rows(&self, routes: &[EventName]) -> Result<bool, StoreError> {
+        self.store.may_have_due_rows(routes).await
     }
 
     /// Declined: a pass waits for no wake-up, and must not take the name of a running relay.

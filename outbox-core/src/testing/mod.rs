@@ -46,7 +46,7 @@ pub(crate) mod side_work;
 mod stored;
 mod waiting;
 
-pub use crate::store_rules::HistoryEntry;
+pub use crate::{store_rules::HistoryEntry, test_clock::with_clock_at};
 pub use broker::{MemoryBroker, MemorySubscription};
 pub use fault::FaultPoint;
 pub use memory_store::MemoryStore;

@@ -12,7 +12,7 @@ use crate::{
     event::{OutboxEvent, round_trip_warning},
     observe::Observers,
     raise::Envelope,
-    relay::{PassReport, Relay, RelayConfig, RiskGate},
+    relay::{Gates, PassReport, Relay, RelayConfig, RiskGate},
     risk::RiskSeverity,
     router::Router,
     row::{ErrorClass, OutboxRow, Status},
@@ -30,13 +30,13 @@ const TASK_EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Runs a relay pass by pass, with a clock that the test controls, and simulates crashes.
 ///
 /// The clock runs in real time, and [`advance`](Self::advance), [`drain`](Self::drain) and [`run_for`](Self::run_for) put it
-/// forward. So backoffs, due times and leases pass without waiting. `handler_timeout` is measured in real time, or in tokio's if
+/// forward. So backoffs, due times, leases and the waits of circuits pass without waiting. `handler_timeout` is measured in real time, or in tokio's if
 /// the test has paused that.
 ///
 /// All test relays of a Tokio runtime share one clock, which ends with the last of them. Events that are raised or stored in
 /// that runtime get its time, so each test needs a runtime of its own, as `#[tokio::test]` provides.
 ///
-/// Each pass uses a new relay, so circuit breakers are reset between passes, and nothing is purged.
+/// Circuits open and close as in a running relay, and a simulated crash resets them. Nothing is purged.
 pub struct TestRelay<S> {
     store: Arc<S>,
     router: Router,
@@ -44,7 +44,11 @@ pub struct TestRelay<S> {
     observers: Observers,
     /// All passes share it, so that only the first checks for risks.
     risk_gate: RiskGate,
+    /// The circuits, from the first pass until a crash.
+    gates: Option<Arc<Gates>>,
     clock: Arc<TestClock>,
+    /// How far the clock was ahead in the last pass.
+    passed_at: TimeDelta,
     faults: Arc<Faults>,
     side_work: Option<SideWork>,
 }
@@ -143,7 +147,9 @@ impl<S: Inspect> TestRelay<S> {
             config,
             observers,
             risk_gate,
+            gates: None,
             clock: TestClock::shared(),
+            passed_at: TimeDelta::zero(),
             faults: Arc::default(),
             side_work: None,
         }
@@ -158,9 +164,8 @@ impl<S: Inspect> TestRelay<S> {
 
     /// Replaces the configuration.
     #[must_use]
-    pub fn with_config(mut self, config: RelayConfig) -> Self {
-        self.config = config;
-        self
+    pub fn with_config(self, config: RelayConfig) -> Self {
+        Self { config, gates: None, ..self }
     }
 
     /// The store of this relay.
@@ -201,8 +206,13 @@ impl<S: Inspect> TestRelay<S> {
         self.pass_with(DateTime::<Utc>::MAX_UTC).await
     }
 
-    async fn pass_with(&self, schedules_end: DateTime<Utc>) -> PassResult {
-        self.clock.install();
+    async fn pass_with(&mut self, schedules_end: DateTime<Utc>) -> PassResult {
+        let _pass = self.clock.begin_pass();
+        let gates =
+            self.gates.get_or_insert_with(|| Arc::new(Gates::idle(&self.router, &self.config))).clone();
+        // A relay looks for recovered handlers once a second, and not as soon as a call has succeeded.
+        let has_time_passed = self.clock.ahead() > self.passed_at;
+        self.passed_at = self.clock.ahead();
         // Each task of the pass holds a clone, so the count shows when all have ended.
         let faults = self.faults.clone();
         let alive = Arc::new(());
@@ -222,12 +232,13 @@ impl<S: Inspect> TestRelay<S> {
         let passed = tokio::select! {
             biased;
             () = self.faults.crashed() => PassResult::Crashed,
-            report = relay.pass_at(Some(self.now())) => match report {
+            report = relay.pass_through(gates, has_time_passed) => match report {
                 Ok(report) => PassResult::Done(report),
                 Err(error) => panic!("the pass of a test relay failed: {error}"),
             },
         };
         drop(relay);
+        self.gates.take_if(|_| passed == PassResult::Crashed);
         let all_gone = async {
             while Arc::strong_count(&alive) > 1 {
                 yield_now().await;
@@ -280,7 +291,7 @@ impl<S: Inspect> TestRelay<S> {
     }
 
     /// Runs passes for a span of time, or until nothing is left.
-    async fn run(&self, span: Option<Duration>) -> DrainReport {
+    async fn run(&mut self, span: Option<Duration>) -> DrainReport {
         let schedules_end = after(self.now(), span.unwrap_or_default());
         // Real time passes too, and isn't part of the span. Otherwise an event of the first pass, delayed by the span, would miss it.
         let last_ahead = span.map(|span| self.clock.ahead_after(span));
@@ -308,7 +319,10 @@ impl<S: Inspect> TestRelay<S> {
             };
             let continues = has_claimed
                 || side.has_advanced
-                || self.wait_for(&waits.upcoming(&*self.store, &self.router, now).await, last_ahead);
+                || self.wait_for(
+                    &waits.upcoming(&*self.store, &self.router, self.gates.as_deref(), now).await,
+                    last_ahead,
+                );
             if span.is_some() && self.clock.ahead() > ahead {
                 last_pass = passes + MAX_PASSES;
             }

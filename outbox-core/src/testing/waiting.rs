@@ -2,11 +2,13 @@
 
 use super::Inspect;
 use crate::{
-    relay::PassReport,
+    clock::{after, wall_time},
+    relay::{Gates, PassReport},
     router::{Router, recurring::SCHEDULE_HEADER},
     row::OutboxRow,
     store::delivery::{Table, take_handler},
     store_rules::waits_until,
+    tuning::CONTROL_INTERVAL,
 };
 use chrono::{DateTime, TimeDelta, Utc};
 
@@ -56,7 +58,13 @@ impl Waits {
 
     /// Finds what the relay waits for, after a pass at `now` that had nothing to do. Stuck rows are retried at growing
     /// intervals, so that a long outage takes few passes.
-    pub(super) async fn upcoming(&mut self, store: &impl Inspect, router: &Router, now: Time) -> Upcoming {
+    pub(super) async fn upcoming(
+        &mut self,
+        store: &impl Inspect,
+        router: &Router,
+        gates: Option<&Gates>,
+        now: Time,
+    ) -> Upcoming {
         let stuck_for = self.since.filter(|_| self.is_stuck()).map(|since| now - since);
         let is_stuck = |row: &OutboxRow| stuck_for.is_some() && waits_for_handler(row);
         let is_work = |row: &OutboxRow| !is_stuck(row) && !is_future_occurrence(row, now);
@@ -64,7 +72,12 @@ impl Waits {
         for table in Table::ALL {
             rows.extend(waiting_rows(store, router, table, now, is_work).await);
         }
-        let has_stuck_rows = rows.iter().any(is_stuck);
+        // An open circuit keeps due rows from being claimed.
+        let probe = gates.and_then(Gates::until_probe).map(|span| after(wall_time(), span));
+        let has_early_retry =
+            gates.is_some_and(Gates::has_early_retry) && rows.iter().any(|row| row.last_error.is_some());
+        let early_retry = has_early_retry.then(|| after(wall_time(), CONTROL_INTERVAL));
+        let has_stuck_rows = probe.is_some() || rows.iter().any(is_stuck);
         if stuck_for.is_some() && !has_stuck_rows {
             *self = Self::default();
         }
@@ -73,7 +86,12 @@ impl Waits {
             |row: &OutboxRow| waits_until(row).max(if is_stuck(row) { now + stuck_for / 2 } else { now });
         let ahead = rows.iter().filter(|row| row.claims == 0 && !is_scheduled(row, now));
         Upcoming {
-            next: rows.iter().map(time).min(),
+            next: rows
+                .iter()
+                .map(time)
+                .chain(probe.map(|at| at.max(now + stuck_for / 2)))
+                .chain(early_retry)
+                .min(),
             has_work: rows.iter().any(is_work) || (has_stuck_rows && stuck_for < MAX_STUCK_TIME),
             stored_ahead: ahead.map(waits_until).min(),
         }

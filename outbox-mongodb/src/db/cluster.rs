@@ -23,27 +23,23 @@ impl Db {
         Ok(self.is_sharded.get() == Some(&true))
     }
 
-    /// Returns `pinned` if it is set, and otherwise the time of a test's clock or of the primary that has the outbox. The result
+    /// Returns the time of a test's clock or of the primary that has the outbox. The result
     /// has millisecond precision, like all stored times.
-    pub(crate) async fn clock(&self, pinned: Option<Time>) -> Result<Time> {
-        Ok(self.clock_and_shards(Name::Control, pinned).await?.0)
+    pub(crate) async fn clock(&self) -> Result<Time> {
+        Ok(self.clock_and_shards(Name::Control).await?.0)
     }
 
     /// Like [`clock`](Self::clock), and also returns the shards that have a collection. There are none in a replica set,
-    /// or with a pinned time.
-    pub(crate) async fn clock_and_shards(
-        &self,
-        name: Name,
-        pinned: Option<Time>,
-    ) -> Result<(Time, Vec<String>)> {
-        let pinned = pinned.or_else(test_time);
-        let parts = if pinned.is_none() && self.is_sharded().await? {
+    /// or on the clock of a test.
+    pub(crate) async fn clock_and_shards(&self, name: Name) -> Result<(Time, Vec<String>)> {
+        let of_test = test_time();
+        let parts = if of_test.is_none() && self.is_sharded().await? {
             self.parts_of(name).await?
         } else {
             Vec::new()
         };
         let time_in = |response: &Document| Some(response.get_datetime("localTime").ok()?.timestamp_millis());
-        let millis = match (pinned, parts.first()) {
+        let millis = match (of_test, parts.first()) {
             (Some(now), _) => Some(now.timestamp_millis()),
             (None, Some(part)) => time_in(part),
             (None, None) => time_in(&self.hello().await?),

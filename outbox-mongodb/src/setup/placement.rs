@@ -24,8 +24,8 @@ impl Placement {
     }
 
     /// Returns the time for a claim. The same response shows where its rows are, so a change is checked immediately.
-    pub(crate) async fn clock(&self, db: &Db, table: Table, pinned: Option<Time>) -> Result<Time> {
-        let (now, shards) = db.clock_and_shards(Name::Rows(table), pinned).await?;
+    pub(crate) async fn clock(&self, db: &Db, table: Table) -> Result<Time> {
+        let (now, shards) = db.clock_and_shards(Name::Rows(table)).await?;
         if !shards.is_empty() && shards != self.0.lock().as_slice() {
             Box::pin(self.check(db)).await?;
         }

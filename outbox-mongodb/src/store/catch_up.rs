@@ -28,6 +28,7 @@ use outbox_core::{
         catch_up::{Job, PastRow, Reached, STILL_UNCERTAIN, Step},
         delivery::{Table, queue_key, queue_name},
         store_rules::{is_unhandled, new_delivery, operated, past, past_row, set_uncertain},
+        test_time,
     },
 };
 use std::{
@@ -75,7 +76,7 @@ pub(super) async fn step(db: &Db, step: &mut Step) -> Result<()> {
 }
 
 async fn try_step(db: &Db, mut step: Step) -> Result<Step> {
-    let now = db.clock(step.now).await?;
+    let now = db.clock().await?;
     let scanned = i64::from(step.rows) * SCANNED_PAGES;
     let keys = if step.dry_run {
         BTreeSet::new()
@@ -84,8 +85,8 @@ async fn try_step(db: &Db, mut step: Step) -> Result<Step> {
     };
     let hold = Hold::begin(db, &step.job.handler, keys, now).await?;
     let began = Instant::now();
-    // No relay works while the clock is pinned.
-    let has_relays = step.now.is_none() && !hold.keys.is_empty();
+    // No relay works on the clock of a test.
+    let has_relays = test_time().is_none() && !hold.keys.is_empty();
     let outcome = async {
         // A key with many events always has a claimed row, until it is held.
         while has_relays

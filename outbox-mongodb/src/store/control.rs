@@ -131,9 +131,9 @@ pub(super) async fn queues(db: &Db) -> Result<BTreeSet<String>> {
 }
 
 pub(super) async fn announce(db: &Db, announcement: &Announcement<'_>) -> Result<()> {
-    let Announcement { relay, program, handlers, publications, proceed, schedules, lasts, is_new, now } =
+    let Announcement { relay, program, handlers, publications, proceed, schedules, lasts, is_new } =
         *announcement;
-    let now = db.clock(now).await?;
+    let now = db.clock().await?;
     let own = || {
         let fields = doc! {
             "program": program, "handlers": to_json(handlers), "publications": to_json(&publications),
@@ -190,7 +190,7 @@ pub(super) async fn take_permits(db: &Db, request: &PermitRequest<'_>) -> Result
         let stored = db.by_id(Name::Control, &id).await?;
         let last =
             stored.as_ref().map(|stored| Reader::new(stored).number::<i64>("last").unwrap_or_default());
-        let (permits, taken_until) = request.answer(last.unwrap_or_default(), db.clock(request.now).await?);
+        let (permits, taken_until) = request.answer(last.unwrap_or_default(), db.clock().await?);
         if permits.taken == 0 {
             return Ok(permits);
         }

@@ -35,7 +35,7 @@ fn extend_until(id: String, until: Time) -> Update {
 }
 
 pub(super) async fn renew(db: &Db, renewal: &Renewal<'_>) -> Result<RenewalReport> {
-    let until = after(db.clock(renewal.now).await?, renewal.lease);
+    let until = after(db.clock().await?, renewal.lease);
     let renewals = renewal.rows.iter().map(|(row, token)| extend_until(lease_id(*row, *token), until));
     db.update(Name::Leases, renewals.collect()).await?;
     let tokens: BTreeSet<_> = renewal.rows.iter().map(|(_, token)| token.0).collect();

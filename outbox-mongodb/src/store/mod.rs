@@ -35,7 +35,7 @@ use outbox_core::{
         Announcement, Canceller, ClaimRequest, Claimed, Control, EffectChange, Mark, MarkReport, Origin,
         OutboxName, PermitRequest, Permits, PurgeCursor, Recovery, RegistryUpdate, Renewal, RenewalReport,
         RetryFailing, RetryReport, ScheduleAdvance, ScheduleCursors, States, catch_up::Step, delivery::Table,
-        store_rules::age,
+        store_rules::age, test_time,
     },
 };
 use std::{
@@ -248,8 +248,8 @@ impl OutboxStore for MongoStore {
         claim.run(Box::pin(claim::recover(&claim, recovery))).await
     }
 
-    async fn mark(&self, marks: &[Mark], now: Option<Time>) -> Result<MarkReport> {
-        let now = self.db.clock(now).await?;
+    async fn mark(&self, marks: &[Mark]) -> Result<MarkReport> {
+        let now = self.db.clock().await?;
         let marks = self.shared.deletions.before_marks(&self.db, self.archive.is_some(), marks, now).await?;
         mark::mark(&self.db, &marks, now).await
     }
@@ -280,8 +280,8 @@ impl OutboxStore for MongoStore {
 
     async fn announce(&self, announcement: &Announcement<'_>) -> Result<()> {
         control::announce(&self.db, announcement).await?;
-        // Nothing waits for wake-ups while the clock is pinned.
-        if announcement.now.is_none() {
+        // Nothing waits for wake-ups on the clock of a test.
+        if test_time().is_none() {
             self.watcher.renew(&self.db, announcement);
         }
         Ok(())
@@ -292,12 +292,12 @@ impl OutboxStore for MongoStore {
         control::remove(&self.db, control::RELAY, relay).await.map(drop)
     }
 
-    async fn control(&self, now: Option<Time>) -> Result<Control> {
-        Ok(self.shared.control.read(&self.db, self.db.clock(now).await?).await?.completed())
+    async fn control(&self) -> Result<Control> {
+        Ok(self.shared.control.read(&self.db, self.db.clock().await?).await?.completed())
     }
 
     async fn update_registry(&self, update: &RegistryUpdate<'_>) -> Result<u64> {
-        let now = self.db.clock(update.now).await?;
+        let now = self.db.clock().await?;
         self.db.transaction(|tx| async move { registry::update(&tx, update, now).await }).await
     }
 
@@ -314,7 +314,7 @@ impl OutboxStore for MongoStore {
     }
 
     async fn clock(&self) -> Result<Time> {
-        self.db.clock(None).await
+        self.db.clock().await
     }
 
     async fn change_effect(&self, change: &EffectChange<'_>) -> Result<Option<Effect>> {
@@ -341,12 +341,12 @@ impl OutboxStore for MongoStore {
         Ok(events)
     }
 
-    async fn correct_due_times(&self, now: Option<Time>) -> Result<u64> {
-        retry::correct_due_times(&self.db, self.db.clock(now).await?).await
+    async fn correct_due_times(&self) -> Result<u64> {
+        retry::correct_due_times(&self.db, self.db.clock().await?).await
     }
 
-    async fn age_of(&self, id: RowId, now: Option<Time>) -> Result<Option<Duration>> {
-        let now = self.db.clock(now).await?;
+    async fn age_of(&self, id: RowId) -> Result<Option<Duration>> {
+        let now = self.db.clock().await?;
         let table = Table::of(id);
         let stored = by_ids(&self.db, table, vec![table.id(id)], doc! {}, Fields::WithoutPayload).await?;
         Ok(stored.first().map(|stored| age(&stored.row, id.is_delivery(), now)))
@@ -365,8 +365,8 @@ impl OutboxStore for MongoStore {
         Ok(Vec::new())
     }
 
-    async fn may_have_due_rows(&self, routes: &[EventName], now: Option<Time>) -> Result<bool> {
-        claim::may_have_due_rows(&self.db, &self.shared, routes, now).await
+    async fn may_have_due_rows(&self, routes: &[EventName]) -> Result<bool> {
+        claim::may_have_due_rows(&self.db, &self.shared, routes).await
     }
 }
 

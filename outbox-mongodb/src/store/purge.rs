@@ -41,7 +41,7 @@ pub(super) async fn purge(
     purge: &Purge,
     cursor: &mut PurgeCursor,
 ) -> Result<PurgeReport> {
-    let now = db.clock(purge.now).await?;
+    let now = db.clock().await?;
     let until = before(now, purge.older_than);
     let mut report = PurgeReport::default();
     if Archive::covers(purge.target) && has_catch_up(db).await? {
@@ -77,7 +77,7 @@ pub(super) async fn purge(
 }
 
 pub(super) async fn purgeable(db: &Db, purge: &Purge) -> Result<u64> {
-    let until = before(db.clock(purge.now).await?, purge.older_than);
+    let until = before(db.clock().await?, purge.older_than);
     let mut found = 0;
     for (name, _) in collections(purge.target) {
         let old = old(db, name, purge.target, Time::UNIX_EPOCH..until);

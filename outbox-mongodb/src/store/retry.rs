@@ -21,7 +21,7 @@ const MAX_SCAN_ROWS: i32 = 1_000;
 
 pub(super) async fn retry_failing(db: &Db, request: &RetryFailing<'_>) -> Result<RetryReport> {
     let table = Table::of_events(request.events);
-    let now = db.clock(request.now).await?;
+    let now = db.clock().await?;
     let only_wait: Vec<_> =
         ErrorClass::ALL.iter().filter(|class| class.uses_no_attempt()).map(|class| class.as_str()).collect();
     let of_outage = doc! {

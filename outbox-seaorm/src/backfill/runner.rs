@@ -168,7 +168,7 @@ async fn step_in_test(
     backfills: Vec<Backfill>,
     routes: Vec<EventName>,
 ) -> outbox_core::spi::SideStep {
-    let control = outbox_core::OutboxStore::control(&store, None).await;
+    let control = outbox_core::OutboxStore::control(&store).await;
     let control = control.unwrap_or_else(|error| panic!("the backfills can't be read: {error}"));
     let mut result = outbox_core::spi::SideStep::default();
     for backfill in backfills {

@@ -51,7 +51,7 @@ pub async fn examine(store: &SeaOrmStore, options: &DoctorOptions) -> Result<Dia
         diagnosis.add("the connection", Ok(vec![pooler]));
         return Ok(diagnosis);
     }
-    let clock = clock(store, options.now).await;
+    let clock = clock(store).await;
     let at = clock.map_err(|error| store_error("examine the outbox", error))?;
     diagnosis.at = at;
     let cx = SqlDoctorContext { store, options, at };

@@ -50,7 +50,7 @@ pub(super) fn local_time() -> DateTime<Utc> {
 
 async fn clocks(cx: &SqlDoctorContext<'_>) -> CheckResult {
     let before = local_time();
-    let database = clock(cx.store, cx.options.now).await?;
+    let database = clock(cx.store).await?;
     let after = local_time();
     // The query took its time somewhere between `before` and `after`; the error is at most half of that span.
     let local = before + (after - before) / 2;

@@ -66,7 +66,7 @@ impl OutboxTools for SeaOrmStore {
     }
 
     async fn signals_up_to(&self, limit: u32) -> Result<Signals, StoreError> {
-        signals(self, None, limit).await
+        signals(self, limit).await
     }
 
     async fn unavailable_error(&self, stored: &EventName) -> Result<Option<String>, StoreError> {
@@ -93,8 +93,8 @@ impl OutboxTools for SeaOrmStore {
         of_event(self, stored, EXPIRED, params, read).await
     }
 
-    async fn stored_ahead(&self, now: Option<DateTime<Utc>>) -> Result<Vec<RowId>, StoreError> {
-        ahead::find(self, now).await.map_err(|error| store_error("read due times", error))
+    async fn stored_ahead(&self) -> Result<Vec<RowId>, StoreError> {
+        ahead::find(self).await.map_err(|error| store_error("read due times", error))
     }
 
     async fn start_backfill(&self, name: &str, by: &str) -> Result<BackfillRun, OperateError> {

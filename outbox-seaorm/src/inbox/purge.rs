@@ -6,7 +6,7 @@ use crate::{
     sql::{Dialect, template::statement},
     store::conflict::retry_conflicts,
 };
-use chrono::{DateTime, Utc};
+use outbox_core::spi::test_time;
 use sea_orm::{ConnectionTrait, DatabaseConnection};
 use std::time::Duration;
 
@@ -32,25 +32,26 @@ impl Inbox {
     ///
     /// If it is dropped, some of the records may be deleted.
     pub async fn purge(self, db: &DatabaseConnection, older_than: Duration) -> Result<u64, InboxError> {
-        self.purge_at(db, older_than, BATCH, None).await
+        self.purge_in_batches(db, older_than, BATCH).await
     }
 
-    /// As [`purge`](Self::purge), for tests: with the size of a batch, and a time that replaces the database's clock.
+    /// As [`purge`](Self::purge), with the size of a batch, for tests.
     ///
     /// # Errors
     ///
     /// See [`purge`](Self::purge).
     #[doc(hidden)]
-    pub async fn purge_at(
+    pub async fn purge_in_batches(
         self,
         db: &DatabaseConnection,
         older_than: Duration,
         batch: u32,
-        now: Option<DateTime<Utc>>,
     ) -> Result<u64, InboxError> {
         let dialect = Dialect::of(db.get_database_backend())?;
-        let params =
-            dialect.at(now).with("older_than", dialect.span_ago(older_than)).with("limit", i64::from(batch));
+        let params = dialect
+            .at(test_time())
+            .with("older_than", dialect.span_ago(older_than))
+            .with("limit", i64::from(batch));
         let names = self.tables.for_backend(dialect.backend);
         let pool = WatchedPool::new(db.clone());
         let delete = || async {

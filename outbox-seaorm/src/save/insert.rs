@@ -14,7 +14,7 @@ use crate::{
 use chrono::{DateTime, Utc};
 use outbox_core::{
     Envelope, MessageId, RowId,
-    spi::{count_written, test_time},
+    spi::{count_written, moved_test_time},
 };
 use sea_orm::{ConnectionTrait, DbBackend, DbErr, Statement};
 use std::collections::BTreeSet;
@@ -174,7 +174,7 @@ fn insert_statement(
     guard: &'static str,
     once: &'static str,
 ) -> Statement {
-    let now = test_time();
+    let now = moved_test_time();
     let (columns, values) = match now {
         Some(_) => (TEST_TIME_COLUMNS, Some(", :due, :due, :give_up_at, :now")),
         None if envelopes.iter().any(has_times) => (TIME_COLUMNS, Some(", :due, :due, :give_up_at")),

@@ -3,7 +3,7 @@
 use super::SeaOrmStore;
 use crate::sql::template::{Param, Params};
 use chrono::{DateTime, Utc};
-use outbox_core::{RowId, spi::delivery::Table};
+use outbox_core::{RowId, spi::delivery::Table, spi::test_time};
 use sea_orm::{ConnectionTrait, DbErr};
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ pub(super) async fn age_of(store: &SeaOrmStore, id: RowId) -> Result<Option<Dura
     let clock = Param::Each(":now", vec![store.dialect.at(None)]);
     let params = Params::default().with("id", Table::of(id).id(id).0).with("clock", clock);
     let Some(row) = store.db.query_one_raw(store.statement(TIMES, &params)).await? else { return Ok(None) };
-    let now = store.pinned().unwrap_or(row.try_get("", "at")?);
+    let now = test_time().unwrap_or(row.try_get("", "at")?);
     let column =
         if id.is_delivery() && row.try_get("", "is_repeated")? { "failing_since" } else { "created_at" };
     let since: Option<DateTime<Utc>> = row.try_get("", column)?;

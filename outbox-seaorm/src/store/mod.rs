@@ -29,7 +29,7 @@ use crate::{
     },
     store::convert::{outbox_row, store_error},
 };
-use chrono::{DateTime, Utc};
+use chrono::DateTime;
 use conflict::retried;
 use outbox_core::{
     EventName, OutboxRow, StoreError,
@@ -64,8 +64,6 @@ pub struct SeaOrmStore {
     setup: Arc<upkeep::check::SetupState>,
     ids: Arc<id_order::IdState>,
     control_cache: Arc<control::control_rows::ControlCache>,
-    /// A fixed time that replaces the database's clock, for tests.
-    pinned: Option<DateTime<Utc>>,
     /// The state that is kept between claims: one for the outbox table, and one for the table of deliveries.
     claims: Arc<[ClaimState; 2]>,
     /// When this store last advanced the deletion watermark (the time up to which rows may have been deleted), and
@@ -120,7 +118,6 @@ impl SeaOrmStore {
                     setup: Arc::default(),
                     ids: Arc::default(),
                     control_cache: Arc::default(),
-                    pinned: None,
                     claims: Arc::default(),
                     deletions_recorded: Arc::default(),
                     archive: None,
@@ -201,38 +198,23 @@ impl SeaOrmStore {
     /// Returns a view of this store whose statements target `table`. The view uses ids and event names as that table
     /// stores them.
     pub(crate) fn of(&self, table: Table) -> Cow<'_, Self> {
-        self.view(table, self.pinned)
-    }
-
-    /// Returns a view of this store that targets `table`, with `pinned` in place of the database's clock if set. Tests
-    /// use `pinned` to control the time.
-    fn view(&self, table: Table, pinned: Option<DateTime<Utc>>) -> Cow<'_, Self> {
-        if (self.names.table, self.pinned) == (table, pinned) {
+        if self.names.table == table {
             return Cow::Borrowed(self);
         }
-        Cow::Owned(Self { names: self.names.of(table), pinned, ..self.clone() })
-    }
-
-    fn at(&self, pinned: Option<DateTime<Utc>>) -> Cow<'_, Self> {
-        self.view(self.names.table, pinned)
-    }
-
-    /// The time that replaces the database's clock in a test.
-    fn pinned(&self) -> Option<DateTime<Utc>> {
-        self.pinned.or_else(test_time)
+        Cow::Owned(Self { names: self.names.of(table), ..self.clone() })
     }
 
     /// Returns parameters that bind `:now` to this store's clock.
     fn now(&self) -> Params {
-        self.dialect.at(self.pinned())
+        self.dialect.at(test_time())
     }
 
     fn later(&self, span: Duration) -> Param {
-        self.dialect.later(self.pinned(), span)
+        self.dialect.later(test_time(), span)
     }
 
     fn earlier(&self, span: Duration) -> Param {
-        self.dialect.earlier(self.pinned(), span)
+        self.dialect.earlier(test_time(), span)
     }
 
     fn claims(&self) -> &ClaimState {

@@ -71,7 +71,7 @@ impl OutboxStore for SeaOrmStore {
             return Ok(Claimed::default());
         }
         let table = Table::of_events(request.routes);
-        let store = self.view(table, request.now);
+        let store = self.of(table);
         retried(|| claim_unordered::claim(&store, request)).await.map(|claimed| table.claimed(claimed))
     }
 
@@ -89,7 +89,7 @@ impl OutboxStore for SeaOrmStore {
             return Ok(Claimed::default());
         }
         let table = Table::of_events(request.routes);
-        let store = self.view(table, request.now);
+        let store = self.of(table);
         retried(|| claim_ordered::claim(&store, request, recovery))
             .await
             .map(|claimed| table.claimed(claimed))
@@ -100,32 +100,28 @@ impl OutboxStore for SeaOrmStore {
             return Ok(Claimed::default());
         }
         let table = Table::of_events(request.routes);
-        let store = self.view(table, request.now);
+        let store = self.of(table);
         retried(|| recover::recover(&store, request, recovery)).await.map(|claimed| table.claimed(claimed))
     }
 
-    async fn may_have_due_rows(
-        &self,
-        routes: &[EventName],
-        now: Option<DateTime<Utc>>,
-    ) -> Result<bool, StoreError> {
-        let found = due_check::may_have_due_rows(&self.at(now), routes).await;
+    async fn may_have_due_rows(&self, routes: &[EventName]) -> Result<bool, StoreError> {
+        let found = due_check::may_have_due_rows(self, routes).await;
         found.map_err(|error| store_error("check for due rows", error))
     }
 
-    async fn mark(&self, marks: &[Mark], now: Option<DateTime<Utc>>) -> Result<MarkReport, StoreError> {
+    async fn mark(&self, marks: &[Mark]) -> Result<MarkReport, StoreError> {
         let marks = deletions::before_marks(self, marks)
             .await
             .map_err(|error| store_error("record the retention", error))?;
-        mark::mark(&self.at(now), &marks).await
+        mark::mark(self, &marks).await
     }
 
     async fn renew(&self, renewal: &Renewal<'_>) -> Result<RenewalReport, StoreError> {
-        renew::renew(&self.at(renewal.now), renewal).await
+        renew::renew(self, renewal).await
     }
 
     async fn retry_failing(&self, request: &RetryFailing<'_>) -> Result<RetryReport, StoreError> {
-        let store = self.view(Table::of_events(request.events), request.now);
+        let store = self.of(Table::of_events(request.events));
         retried(|| retry::retry_failing(&store, request)).await
     }
 
@@ -134,7 +130,7 @@ impl OutboxStore for SeaOrmStore {
     }
 
     async fn purge_from(&self, purge: &Purge, cursor: &mut PurgeCursor) -> Result<PurgeReport, StoreError> {
-        purge::all(&self.at(purge.now), purge, cursor).await
+        purge::all(self, purge, cursor).await
     }
 
     fn has_archive(&self) -> bool {
@@ -142,12 +138,11 @@ impl OutboxStore for SeaOrmStore {
     }
 
     async fn catch_up_step(&self, step: &mut Step) -> Result<(), StoreError> {
-        catch_up::step(&self.at(step.now), step).await
+        catch_up::step(self, step).await
     }
 
     async fn announce(&self, announcement: &Announcement<'_>) -> Result<(), StoreError> {
-        let store = self.at(announcement.now);
-        retried(|| control::announce(&store, announcement)).await
+        retried(|| control::announce(self, announcement)).await
     }
 
     async fn withdraw(&self, relay: &str) -> Result<(), StoreError> {
@@ -161,13 +156,12 @@ impl OutboxStore for SeaOrmStore {
         withdrawn
     }
 
-    async fn control(&self, now: Option<DateTime<Utc>>) -> Result<Control, StoreError> {
-        control::read(&self.at(now)).await
+    async fn control(&self) -> Result<Control, StoreError> {
+        control::read(self).await
     }
 
     async fn update_registry(&self, update: &RegistryUpdate<'_>) -> Result<u64, StoreError> {
-        let store = self.at(update.now);
-        retried(|| registry::update(&store, update)).await
+        retried(|| registry::update(self, update)).await
     }
 
     async fn open_queue_keys(&self, keys: &BTreeSet<String>) -> Result<BTreeSet<String>, StoreError> {
@@ -185,15 +179,14 @@ impl OutboxStore for SeaOrmStore {
     }
 
     async fn take_permits(&self, request: &PermitRequest<'_>) -> Result<Permits, StoreError> {
-        let store = self.at(request.now);
         retried(|| async {
-            permits::take(&store, request).await.map_err(|error| store_error("take permits", error))
+            permits::take(self, request).await.map_err(|error| store_error("take permits", error))
         })
         .await
     }
 
     async fn clock(&self) -> Result<DateTime<Utc>, StoreError> {
-        clock(self, None).await.map_err(|error| store_error("read the clock", error))
+        clock(self).await.map_err(|error| store_error("read the clock", error))
     }
 
     async fn change_effect(&self, change: &EffectChange<'_>) -> Result<Option<Effect>, StoreError> {
@@ -203,8 +196,8 @@ impl OutboxStore for SeaOrmStore {
         .await
     }
 
-    async fn correct_due_times(&self, now: Option<DateTime<Utc>>) -> Result<u64, StoreError> {
-        ahead::correct_due_times(&self.at(now)).await.map_err(|error| store_error("correct due times", error))
+    async fn correct_due_times(&self) -> Result<u64, StoreError> {
+        ahead::correct_due_times(self).await.map_err(|error| store_error("correct due times", error))
     }
 
     async fn schedule_cursors(&self) -> Result<ScheduleCursors, StoreError> {
@@ -235,8 +228,8 @@ impl OutboxStore for SeaOrmStore {
         Ok(events)
     }
 
-    async fn age_of(&self, id: RowId, now: Option<DateTime<Utc>>) -> Result<Option<Duration>, StoreError> {
-        let age = age::age_of(&self.view(Table::of(id), now), id).await;
+    async fn age_of(&self, id: RowId) -> Result<Option<Duration>, StoreError> {
+        let age = age::age_of(&self.of(Table::of(id)), id).await;
         age.map_err(|error| store_error("read the age of a row", error))
     }
 

@@ -59,14 +59,14 @@ pub(super) async fn by_operator(
 async fn newest(
     cx: &Context,
     filter: &ListFilter,
-    now: Option<DateTime<Utc>>,
+    as_of: Option<DateTime<Utc>>,
 ) -> Result<Vec<ListedRow>, Failure> {
     let max_read = Some(crate::search::MAX_SCAN_ROWS);
     let request = ListRequest {
         newest_first: true,
         limit: ListRequest::MAX_LIMIT,
         max_read,
-        now,
+        as_of,
         ..ListRequest::new(filter)
     };
     Ok(cx.shared.list(&request).await?.rows)

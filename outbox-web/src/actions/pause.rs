@@ -47,7 +47,7 @@ pub(super) fn target(fields: &Params) -> Result<(Pause, (&'static str, String)),
 
 /// Reads the stored entry of a pause from the database, because the cached snapshot can be stale.
 pub(super) async fn current(cx: &Context, pause: &Pause) -> Result<Option<PauseEntry>, Failure> {
-    let control = cx.shared.query(|store| async move { store.control(None).await }).await?;
+    let control = cx.shared.query(|store| async move { store.control().await }).await?;
     Ok(control.pauses_like(pause).next().cloned())
 }
 

@@ -70,7 +70,7 @@ pub(crate) async fn run(Extension(cx): Cx, Form(fields): Fields) -> Result<Respo
     let Some(limit) = typed.filter(|n: &u32| u64::from(*n) == fields.number(&format!("count-{name}"))) else {
         return page(&cx, age, Some(PurgeProblem::NotConfirmed(name))).await;
     };
-    let purge = Purge { target, older_than, limit: limit.min(MAX_ROWS), now: None };
+    let purge = Purge { target, older_than, limit: limit.min(MAX_ROWS) };
     let purged = cx.change(|cx| async move {
         let (deleted, stop) = purge_in_batches(&*cx.shared.store, purge, BUSY_TIMEOUT).await;
         let what = format!("{}, older than {}", plural(deleted, noun), span(older_than));
@@ -100,7 +100,7 @@ async fn page(cx: &Context, age: &str, problem: Option<PurgeProblem<'_>>) -> Res
     let mut counts = Vec::new();
     if let Some(older_than) = older_than {
         for (name, target, noun) in TARGETS {
-            let purge = Purge { target, older_than, limit: MAX_ROWS, now: None };
+            let purge = Purge { target, older_than, limit: MAX_ROWS };
             let count = cx.shared.query(|store| async move { store.purgeable(&purge).await });
             counts.push((name, noun, count.await?));
         }

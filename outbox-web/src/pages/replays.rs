@@ -48,7 +48,7 @@ pub(crate) async fn show(Extension(cx): Cx) -> Result<Html, Failure> {
         newest_first: true,
         after,
         limit: PAGE_SIZE,
-        now: Some(before),
+        as_of: Some(before),
         ..ListRequest::new(&filter.list)
     };
     // Only a skip leaves an operator's name on a resolved row.

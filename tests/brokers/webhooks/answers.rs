@@ -4,7 +4,9 @@ use super::{SECRET, Server, Table, local, relay, status, stored, try_once};
 use axum::{http::StatusCode, response::IntoResponse};
 use chrono::Utc;
 use outbox_core::{Relay, Router, Status};
-use outbox_tests::{events::placed_many, receiving::numbered, running::Running, wait::until};
+use outbox_tests::{
+    conformance::When, events::placed_many, receiving::numbered, running::Running, wait::until,
+};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 
@@ -129,7 +131,7 @@ async fn a_short_retry_after_does_not_use_up_the_attempts_in_minutes() {
         (relay(&store, local(&store, server.table(&["a"]))), Utc::now() + Duration::from_secs(1));
     while server.of("a").len() < 13 {
         now += Duration::from_hours(2);
-        relay.pass_at(Some(now)).await.unwrap();
+        relay.pass().when(now).await.unwrap();
     }
     assert!((store.rows()[1].available_at - now).num_minutes() >= 59);
 }

@@ -245,8 +245,7 @@ async fn a_request_that_has_waited_for_a_connection_obeys_what_has_changed_meanw
     let table = table.with("moved", &server.url("new"), &[SECRET]);
     Requests::to(&store, "paused").pause("ann", None).await.unwrap();
     let name = format!("{SEND}/{}", MessageId::from_name("rated"));
-    let request =
-        PermitRequest { handler: &name, rate: Rate::new(1, Duration::from_hours(1)), wanted: 1, now: None };
+    let request = PermitRequest { handler: &name, rate: Rate::new(1, Duration::from_hours(1)), wanted: 1 };
     assert_eq!(store.take_permits(&request).await.unwrap().taken, 1, "a request that waits has no permit");
     // Only a long wait makes them look again.
     tokio::time::sleep(Duration::from_secs(1)).await;

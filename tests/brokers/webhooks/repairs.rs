@@ -3,8 +3,9 @@
 use super::{SECRET, Server, Table, local, relay, status, stored, try_once};
 use chrono::{DateTime, TimeDelta, Utc};
 use outbox_core::{
-    OutboxOperator, Status,
+    OutboxOperator, Router, Status,
     operate::{HeaderFilter, ListRequest, StateFilter},
+    testing::TestRelay,
 };
 use outbox_seaorm::SeaOrmStore;
 use outbox_tests::{
@@ -212,4 +213,24 @@ async fn a_disabled_endpoint_is_not_called_and_gets_what_it_missed_in_order() {
         (server.numbers("ill"), server.numbers("well")),
         (vec![0, 0, 1, 2, 3, 4], vec![0, 1, 2, 3, 4])
     );
+}
+
+#[tokio::test]
+async fn the_limits_of_a_failing_endpoint_follow_the_test_clock() {
+    let (server, _) = customers(503).await;
+    let (table, store) = (server.table(&["ill"]), stored(&[]));
+    table.lock().watch = Some(Duration::from_hours(48));
+    let router = local(&store, table.clone()).add_to(Router::builder().discover_only([])).unwrap();
+    let mut relay = TestRelay::new(store.clone(), router.build().unwrap());
+    // A request's age begins at the test's time too.
+    relay.advance(Duration::from_hours(1_000));
+    store.append_envelopes(&[numbered(0)]).unwrap();
+    for (hours, is_disabled, dead) in [(47, false, 0), (3, true, 0), (21, true, 0), (2, true, 1)] {
+        let drained = relay.run_for(Duration::from_hours(hours)).await;
+        assert_eq!(
+            (table.lock().rows["ill"].is_disabled, drained.report.dead),
+            (is_disabled, dead),
+            "{hours}"
+        );
+    }
 }

@@ -3,7 +3,7 @@ use outbox_core::{
     sensitive::{KeyError, KeyRing, KeySource, Redacted, SealError, Sealed, SealingKey, with_keys},
     testing::MemoryStore,
 };
-use outbox_tests::{conformance::at, events::OrderPlaced};
+use outbox_tests::{conformance::When, events::OrderPlaced};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -181,7 +181,7 @@ async fn error_of(builder: outbox_core::RouterBuilder, envelope: Envelope) -> (S
     let store = MemoryStore::default();
     store.append_envelopes(&[envelope]).unwrap();
     let relay = outbox_core::Relay::new(store, builder.build().unwrap());
-    relay.pass_at(at(0)).await.unwrap();
+    relay.pass().at(0).await.unwrap();
     let row = relay.store().rows().remove(0);
     let (class, text) = row.last_error.unwrap();
     (row.status, class, text)

@@ -4,7 +4,7 @@ use outbox_core::{
     testing::{MemoryStore, TestRelay},
 };
 use outbox_tests::{
-    conformance::at,
+    conformance::When,
     events::{CodeRequested, OrderPlaced, placed, placed_many},
     interposed::{Asked, Interposed},
     running::Running,
@@ -157,7 +157,7 @@ async fn an_effect_that_may_have_happened_is_not_repeated() {
     let id = store.append_envelopes(&[placed(1)]).unwrap()[0];
     let handler = |_: OrderPlaced| async { Err::<(), _>(HandlerError::uncertain("no answer")) };
     let router = Router::builder().on("tests.charge", handler).build().unwrap();
-    assert_eq!(Relay::new(store.clone(), router).pass_at(at(0)).await.unwrap().dead, 1);
+    assert_eq!(Relay::new(store.clone(), router).pass().at(0).await.unwrap().dead, 1);
     let row = &store.rows()[0];
     assert_eq!((row.id, row.last_error.clone()), (id, Some((ErrorClass::Uncertain, "no answer".into()))));
 }

@@ -35,7 +35,7 @@ async fn events_from_a_clock_that_was_ahead_are_delivered_in_order(database: &Te
     until("they are delivered", async || database.count("outbox WHERE status = 'dispatched'").await >= 4)
         .await;
     running.stop().await;
-    assert_eq!(subject.store().correct_due_times(None).await.unwrap(), 0);
+    assert_eq!(subject.store().correct_due_times().await.unwrap(), 0);
     let mut handled = handled.lock().unwrap().clone();
     handled.retain(|id| *id != 10);
     assert_eq!(handled, [1, 2, 3], "the scheduled event still waits");

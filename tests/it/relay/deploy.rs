@@ -137,7 +137,7 @@ async fn a_handler_that_is_rolled_back_gets_its_events_when_it_returns() {
     log.assert_in_order("search.index", 0..12, 2);
     log.assert_in_order("mail.send", 0..12, 2);
     sleep(Duration::from_mins(11)).await;
-    assert!(store.control(None).await.unwrap().queues.is_empty(), "the relay stops asking for deliveries");
+    assert!(store.control().await.unwrap().queues.is_empty(), "the relay stops asking for deliveries");
     second.stop().await;
 }
 

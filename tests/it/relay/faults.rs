@@ -6,7 +6,7 @@ use outbox_core::{
 };
 use outbox_seaorm::SeaOrmStore;
 use outbox_tests::{
-    conformance::{BESIDE, at, recover, request},
+    conformance::{BESIDE, When, recover, request},
     database::{Backend, SESSIONS, TestDatabase, begin_immediate},
     events::{OrderPlaced, placed, placed_many, route},
     for_each_database,
@@ -59,10 +59,10 @@ async fn an_unreadable_row_does_not_affect_the_others_of_its_claim(database: &Te
     make_unreadable(database, &envelopes[2]).await;
     let retry = RetryPolicy { max_attempts: 2, ..RetryPolicy::default() };
     let relay = relay(database, accepting()).with_config(RelayConfig { retry, ..RelayConfig::default() });
-    let report = relay.pass_at(at(0)).await.unwrap();
+    let report = relay.pass().at(0).await.unwrap();
     assert_eq!((report.claimed, report.dispatched, report.retried), (10, 9, 1));
     // Until it is a dead letter, a newer version could handle it.
-    assert_eq!(relay.pass_at(at(1000)).await.unwrap().dead, 1);
+    assert_eq!(relay.pass().at(1000).await.unwrap().dead, 1);
     let dead = "outbox WHERE status = 'dead' AND error_class = 'unreadable' AND attempts = 2";
     assert_eq!(database.count(dead).await, 1);
     let history = Sql::new(database).history().await;
@@ -75,11 +75,11 @@ async fn an_unreadable_row_does_not_stop_the_recovery(database: &TestDatabase) {
     let envelopes = placed_many(3);
     let subject = Sql::new(database);
     subject.append(&envelopes).await;
-    let vanished = request(3, at(0));
-    assert_eq!(subject.store().claim(&vanished).await.unwrap().rows.len(), 3);
+    let vanished = request(3);
+    assert_eq!(subject.store().claim(&vanished).at(0).await.unwrap().rows.len(), 3);
     make_unreadable(database, &envelopes[0]).await;
     let relay = relay(database, accepting());
-    assert_eq!(relay.pass_at(at(100)).await.unwrap().dispatched, 2);
+    assert_eq!(relay.pass().at(100).await.unwrap().dispatched, 2);
     assert_eq!(database.count("outbox WHERE status = 'pending' AND error_class = 'unreadable'").await, 1);
 }
 
@@ -90,11 +90,11 @@ async fn events_behind_an_unreadable_one_of_their_key_wait_for_it(database: &Tes
     subject.append(&envelopes).await;
     make_unreadable(database, &envelopes[1]).await;
     let relay = relay(database, accepting());
-    let report = relay.pass_at(at(0)).await.unwrap();
+    let report = relay.pass().at(0).await.unwrap();
     assert_eq!((report.dispatched, report.retried, report.released), (1, 1, 2));
     // A newer version can read it.
     database.db.execute_unprepared("UPDATE outbox SET headers = '{}'").await.unwrap();
-    assert_eq!(relay.pass_at(at(1_000)).await.unwrap().dispatched, 3);
+    assert_eq!(relay.pass().at(1_000).await.unwrap().dispatched, 3);
 }
 
 async fn many_long_errors_at_once_are_written(database: &TestDatabase) {
@@ -104,7 +104,7 @@ async fn many_long_errors_at_once_are_written(database: &TestDatabase) {
         Router::builder().on("tests.fail-one", fail).on("tests.fail-two", fail).on("tests.fail-three", fail);
     let config = RelayConfig { batch_size: 300, ..RelayConfig::default() };
     let relay = relay(database, builder.build().unwrap()).with_config(config);
-    assert_eq!(relay.pass_at(at(0)).await.unwrap().dead, 300);
+    assert_eq!(relay.pass().at(0).await.unwrap().dead, 300);
     assert_eq!(database.count("outbox WHERE status = 'dead'").await, 300);
     assert_eq!(database.count("outbox_attempts").await, 900);
 }
@@ -112,8 +112,8 @@ async fn many_long_errors_at_once_are_written(database: &TestDatabase) {
 async fn an_ordered_row_is_not_recovered_as_if_it_were_unordered(database: &TestDatabase) {
     let subject = Sql::new(database);
     subject.append(&[placed(1)]).await;
-    let vanished = request(1, at(0));
-    assert_eq!(subject.store().claim(&vanished).await.unwrap().rows.len(), 1);
+    let vanished = request(1);
+    assert_eq!(subject.store().claim(&vanished).at(0).await.unwrap().rows.len(), 1);
     database.db.execute_unprepared("UPDATE outbox SET ordering_key = '=a', ordered = 1").await.unwrap();
     assert_eq!(recover(&subject, BESIDE, 100).await.1, Claimed::default());
 }
@@ -153,7 +153,7 @@ async fn a_row_that_was_running_in_several_crashes_runs_alone(database: &TestDat
     subject.append(&placed_many(5)).await;
     let lease = Duration::from_millis(100);
     let routes = [route::<OrderPlaced>()];
-    let vanished = ClaimRequest { lease, routes: &routes, ..request(5, None) };
+    let vanished = ClaimRequest { lease, routes: &routes, ..request(5) };
     assert_eq!(subject.store().claim(&vanished).await.unwrap().rows.len(), 5);
     database.db.execute_unprepared("UPDATE outbox SET crashes = 2").await.unwrap();
     let beside = Beside::default();
@@ -179,7 +179,7 @@ async fn a_row_that_must_run_alone_does_not_wait_for_a_call_of_an_hour() {
     let (store, hour) = (MemoryStore::default(), Duration::from_hours(1));
     store.append_envelopes(&[placed(1)]).unwrap();
     let events = [route::<OrderPlaced>()];
-    let vanished = ClaimRequest { lease: Duration::from_secs(5), routes: &events, ..request(1, None) };
+    let vanished = ClaimRequest { lease: Duration::from_secs(5), routes: &events, ..request(1) };
     assert_eq!(store.claim(&vanished).await.unwrap().rows.len(), 1);
     store.append_envelopes(&[placed(2)]).unwrap();
     let export = move |order: OrderPlaced| async move {
@@ -279,7 +279,7 @@ async fn a_rejected_mark_does_not_prevent_the_others() {
         marks.iter().any(|mark| mark.id == refused).then_some(StoreErrorKind::Other)
     };
     let relay = Relay::new(Interposed::new(store.clone(), is_refused), accepting());
-    assert!(relay.pass_at(at(0)).await.is_err(), "a pass reports the error");
+    assert!(relay.pass().at(0).await.is_err(), "a pass reports the error");
     let statuses: Vec<_> = store.rows().iter().map(|row| row.status).collect();
     let done = Status::Dispatched;
     assert_eq!(statuses, [done, Status::Claimed, done, done, done]);

@@ -252,11 +252,11 @@ async fn a_first_try_overtakes_no_hand_over_of_its_run() {
         let (ledger, log) = (Ledger::new(|_, _| Fate::Succeeds), Log::default());
         log.set(INDEX, Behaviour::Take(call));
         ledger.append(0..5, 1);
-        let request = ClaimRequest { routes: &[steps(0..1, 1)[0].event_name()], ..request(1, None) };
+        let request = ClaimRequest { routes: &[steps(0..1, 1)[0].event_name()], ..request(1) };
         let claimed = ledger.store.claim_ordered(&request, BESIDE).await.unwrap();
         let retry = Transition::Retry { delay: Duration::ZERO, outcome: <_>::default() };
         let mark = Mark { id: claimed.rows[0].id, token: request.token, transition: retry, is_replay: false };
-        ledger.store.mark(&[mark], None).await.unwrap();
+        ledger.store.mark(&[mark]).await.unwrap();
         let relay = ledger.run(log.router(&[INDEX])).await;
         ledger.assert_booked(0..5, 1).await;
         relay.stop().await;
@@ -269,12 +269,12 @@ async fn a_first_try_overtakes_no_hand_over_of_its_run() {
 async fn a_row_without_a_first_try_ends_the_tries_of_its_run() {
     let ledger = Ledger::new(|_, _| Fate::Succeeds);
     ledger.append(0..3, 1);
-    let request = ClaimRequest { routes: &[steps(0..1, 1)[0].event_name()], ..request(2, None) };
+    let request = ClaimRequest { routes: &[steps(0..1, 1)[0].event_name()], ..request(2) };
     let claimed = ledger.store.claim_ordered(&request, BESIDE).await.unwrap();
     let retry = Transition::Retry { delay: Duration::ZERO, outcome: <_>::default() };
     for (row, transition) in claimed.rows.iter().zip([Transition::Release, retry]) {
         let mark = Mark { id: row.id, token: request.token, transition, is_replay: false };
-        ledger.store.mark(&[mark], None).await.unwrap();
+        ledger.store.mark(&[mark]).await.unwrap();
     }
     let relay = ledger.run(Router::builder()).await;
     ledger.assert_booked(0..3, 1).await;

@@ -96,8 +96,8 @@ async fn the_registry_is_read_again_only_after_a_change(database: &TestDatabase)
     let other = SeaOrmStore::new(database.db.clone());
     // Returns whether the large values were read. The result always equals that of a store without a cache.
     let is_full_read = async || {
-        let mut fresh = SeaOrmStore::new(database.db.clone()).control(None).await.unwrap();
-        let cached = subject.store().control(None).await.unwrap();
+        let mut fresh = SeaOrmStore::new(database.db.clone()).control().await.unwrap();
+        let cached = subject.store().control().await.unwrap();
         fresh.at = cached.at;
         assert_eq!(cached, fresh);
         statements.take().iter().any(|sql| sql.contains("'queue'"))
@@ -114,7 +114,7 @@ async fn the_registry_is_read_again_only_after_a_change(database: &TestDatabase)
     assert!(is_full_read().await, "a stop records when the handlers last ran");
     first.shutdown().await.unwrap();
     assert!(is_full_read().await);
-    for id in other.control(None).await.unwrap().handlers_only_in("shop") {
+    for id in other.control().await.unwrap().handlers_only_in("shop") {
         other.retire(id, None, "ann").await.unwrap();
     }
     assert!(other.forget_program("shop").await.unwrap());

@@ -111,7 +111,7 @@ async fn unannounced_events_and_rows_of_crashed_relays_wait_at_most_one_poll() {
         assert!(idle.latency(1).await < SECOND.mul_f64(1.02), "round {round}");
 
         idle.store.append_envelopes(&[placed(2)]).unwrap();
-        let crashed = request(1, None);
+        let crashed = request(1);
         assert_eq!(idle.store.claim(&crashed).await.unwrap().rows.len(), 1);
         sleep(crashed.lease).await;
         assert!(idle.latency(2).await < SECOND.mul_f64(1.02), "round {round}");

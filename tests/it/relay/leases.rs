@@ -7,7 +7,7 @@ use outbox_core::{
 };
 use outbox_seaorm::SeaOrmStore;
 use outbox_tests::{
-    conformance::{at, claim, mark},
+    conformance::{When, at, claim, mark},
     database::TestDatabase,
     events::{NoteTaken, OrderPlaced, placed, placed_many},
     for_each_database,
@@ -334,11 +334,10 @@ async fn the_history_of_a_row_stays_until_it_is_dispatched_or_resolved(database:
         }
         rows.push(id);
     }
-    subject.store().skip_at(rows[3], "ann", None, at(1)).await.unwrap();
-    let purge =
-        |now| Purge { target: PurgeTarget::History, older_than: Duration::from_secs(100), limit: 99, now };
-    assert_eq!(subject.store().purge(&purge(at(100))).await.unwrap().rows, 0);
-    assert_eq!(subject.store().purge(&purge(at(101))).await.unwrap().rows, 2);
+    subject.store().skip(rows[3], "ann", None).at(1).await.unwrap();
+    let purge = Purge { target: PurgeTarget::History, older_than: Duration::from_secs(100), limit: 99 };
+    assert_eq!(subject.store().purge(&purge).at(100).await.unwrap().rows, 0);
+    assert_eq!(subject.store().purge(&purge).at(101).await.unwrap().rows, 2);
     let left: Vec<_> = subject.history().await.iter().map(|entry| entry.id).collect();
     assert_eq!(left, rows[..2]);
 }
@@ -351,11 +350,11 @@ async fn resolved_dead_letters_have_their_own_purge(database: &TestDatabase) {
         outbox_core::spi::FailedAttempt { handler: None, class: ErrorClass::Terminal, error: "no".into() };
     let dead = Transition::Dead(AttemptOutcome::new(outbox_core::operate::Progress::new(), vec![failed]));
     mark(&subject, token, &rows, &dead, at(0)).await;
-    subject.store().skip_at(ids[0], "ann", None, at(50)).await.unwrap();
-    let purge = |target, now| Purge { target, older_than: Duration::from_secs(10), limit: 99, now: at(now) };
-    assert_eq!(subject.store().purge(&purge(PurgeTarget::Dispatched, 1_000)).await.unwrap().rows, 0);
-    assert_eq!(subject.store().purge(&purge(PurgeTarget::Resolved, 60)).await.unwrap().rows, 0);
-    assert_eq!(subject.store().purge(&purge(PurgeTarget::Resolved, 61)).await.unwrap().rows, 1);
+    subject.store().skip(ids[0], "ann", None).at(50).await.unwrap();
+    let purge = |target| Purge { target, older_than: Duration::from_secs(10), limit: 99 };
+    assert_eq!(subject.store().purge(&purge(PurgeTarget::Dispatched)).at(1_000).await.unwrap().rows, 0);
+    assert_eq!(subject.store().purge(&purge(PurgeTarget::Resolved)).at(60).await.unwrap().rows, 0);
+    assert_eq!(subject.store().purge(&purge(PurgeTarget::Resolved)).at(61).await.unwrap().rows, 1);
     assert_eq!(database.count(&format!("outbox WHERE id = {}", ids[1])).await, 1);
 }
 
@@ -369,12 +368,11 @@ async fn one_purge_runs_at_a_time(database: &TestDatabase) {
         .execute_unprepared("UPDATE outbox_control SET reason = 'a purge' WHERE kind = 'lock'")
         .await
         .unwrap();
-    let purge =
-        Purge { target: PurgeTarget::Dispatched, older_than: Duration::ZERO, limit: 9, now: at(1_000) };
-    let purged = subject.store().purge(&purge).await.unwrap();
+    let purge = Purge { target: PurgeTarget::Dispatched, older_than: Duration::ZERO, limit: 9 };
+    let purged = subject.store().purge(&purge).at(1_000).await.unwrap();
     assert_eq!((purged.rows, purged.busy), (0, true));
     other.rollback().await.unwrap();
-    assert_eq!(subject.store().purge(&purge).await.unwrap().rows, 1);
+    assert_eq!(subject.store().purge(&purge).at(1_000).await.unwrap().rows, 1);
 }
 
 async fn live_relays_announce_their_handlers(database: &TestDatabase) {
@@ -387,7 +385,7 @@ async fn live_relays_announce_their_handlers(database: &TestDatabase) {
     let second =
         relay(database, router.build().unwrap()).with_config(RelayConfig { name: "b".into(), ..fast() });
     let second = Running::start(second);
-    let relays = async || subject.store().control(None).await.unwrap().relays;
+    let relays = async || subject.store().control().await.unwrap().relays;
     until("both are there", || async { relays().await.len() == 2 }).await;
     let relays_found = relays().await;
     let ids = |n: usize| {
@@ -422,7 +420,7 @@ async fn a_handler_is_cancelled_if_its_lease_cannot_be_renewed() {
     let timeout = Duration::from_hours(2);
     let config = RelayConfig { handler_timeout: timeout, ..RelayConfig::default() };
     let relay = Relay::new(Interposed::new(store.clone(), judge), router).with_config(config);
-    let report = relay.pass_at(at(0)).await.unwrap();
+    let report = relay.pass().at(0).await.unwrap();
     assert_eq!(report.retried, 1);
     assert_eq!(store.history()[0].failed.class, ErrorClass::LeaseExpired);
     let (lease_ends, deadline) = deadline.lock().unwrap().unwrap();
@@ -440,10 +438,10 @@ async fn a_lost_row_is_not_recovered_while_its_event_is_paused(database: &TestDa
         [Pause::Event("orders.order-placed".into()), Pause::Handler("tests.accept".into()), Pause::All]
     {
         subject.store().pause(&pause, "ann", None).await.unwrap();
-        assert_eq!(relay.pass_at(at(0)).await.unwrap().claimed, 0, "{pause} is paused");
+        assert_eq!(relay.pass().at(0).await.unwrap().claimed, 0, "{pause} is paused");
         subject.store().resume(&pause).await.unwrap();
     }
-    let report = relay.pass_at(at(0)).await.unwrap();
+    let report = relay.pass().at(0).await.unwrap();
     assert_eq!((report.recovered, report.dispatched), (1, 1));
 }
 

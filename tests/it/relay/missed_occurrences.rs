@@ -9,6 +9,7 @@ use outbox_core::{
     testing::{MemoryStore, TestRelay},
 };
 use outbox_tests::{
+    conformance::When,
     events::NoteTaken,
     running::Running,
     schedules::{self, NAME},
@@ -68,7 +69,7 @@ async fn the_interval_or_a_choice_decides_whether_missed_occurrences_are_made_up
         let received = Received::default();
         let relay = relay(&MemoryStore::default(), "shop", choose(received.router(expression, "UTC")));
         for at in ["01 00:40", "04 00:40"] {
-            while relay.pass_at(Some(schedules::time(at))).await.unwrap().claimed > 0 {}
+            while relay.pass().when(schedules::time(at)).await.unwrap().claimed > 0 {}
         }
         assert_eq!(received.take().len(), runs, "case {case}");
     }
@@ -86,7 +87,7 @@ async fn each_missed_occurrence_is_made_up_once_across_a_change_of_the_clocks() 
         let relay = relay(&MemoryStore::default(), "shop", received.router(expression, "Europe/Berlin"));
         let start: DateTime<Utc> = format!("{start}T12:10:00Z").parse().unwrap();
         for at in [start, start + TimeDelta::days(4)] {
-            while relay.pass_at(Some(at)).await.unwrap().claimed > 0 {}
+            while relay.pass().when(at).await.unwrap().claimed > 0 {}
         }
         assert_eq!(received.take().len(), runs, "{expression} {start}");
     }
@@ -117,12 +118,12 @@ async fn a_missing_or_paused_handler_keeps_no_missed_occurrence_from_the_others(
         let router = || received.router("0 2 * * *", "UTC");
         let other = async |_: NoteTaken| Ok::<_, HandlerError>(());
         let both = || router().on("reports.keep", other).independent("reports.keep");
-        relay(&store, "shop", both()).pass_at(Some(schedules::time("01 00:00"))).await.unwrap();
+        relay(&store, "shop", both()).pass().when(schedules::time("01 00:00")).await.unwrap();
         if is_paused {
             store.pause(&Pause::Handler("reports.keep".to_owned()), "ann", None).await.unwrap();
         }
         let relay = relay(&store, "shop", if is_paused { both() } else { router() });
-        while relay.pass_at(Some(schedules::time("03 09:00"))).await.unwrap().claimed > 0 {}
+        while relay.pass().when(schedules::time("03 09:00")).await.unwrap().claimed > 0 {}
         assert_eq!((received.take().len(), store.deliveries().len()), (3, 3), "{is_paused}");
     }
 }

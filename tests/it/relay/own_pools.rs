@@ -188,10 +188,10 @@ async fn closing_the_pool_of_the_application_ends_all_access(database: &TestData
     let store = SeaOrmStore::new(db.clone()).with_own_pools(POOL);
     store.check().await.unwrap();
     db.close().await.unwrap();
-    assert!(store.control(None).await.is_err());
+    assert!(store.control().await.is_err());
     if database.backend != Backend::Sqlite {
         until("all connections are closed", async || {
-            store.control(None).await.is_err() && database.other_sessions().await == 0
+            store.control().await.is_err() && database.other_sessions().await == 0
         })
         .await;
     }
@@ -298,7 +298,7 @@ async fn leases_are_renewed_while_other_statements_occupy_the_pool(database: &Te
     append(&database.db, &placed_many(2)).await;
     let (token, rows) = claim(&Sql::new(database), 2, None).await;
     let rows: Vec<_> = rows.iter().map(|row| (row.id, token)).collect();
-    let renewal = Renewal { rows: &rows, lease: LEASE, now: None };
+    let renewal = Renewal { rows: &rows, lease: LEASE };
     let has_borrowed = || of_application.take().iter().any(|sql| sql.contains("SET lease_expires_at"));
     let holder = connect(&database.url, 1).await;
     let (lock, waiting) = match database.backend {
@@ -315,8 +315,8 @@ async fn leases_are_renewed_while_other_statements_occupy_the_pool(database: &Te
         ),
     };
     holder.execute_unprepared(lock).await.unwrap();
-    let purge = Purge { target: PurgeTarget::Dispatched, older_than: Duration::ZERO, limit: 9, now: None };
-    let blocked = async { tokio::join!(store.purge(&purge), store.control(None)) };
+    let purge = Purge { target: PurgeTarget::Dispatched, older_than: Duration::ZERO, limit: 9 };
+    let blocked = async { tokio::join!(store.purge(&purge), store.control()) };
     let renewed = async {
         until("both connections are blocked", async || database.count(&waiting).await == 2).await;
         let report = store.renew(&renewal).await.unwrap();

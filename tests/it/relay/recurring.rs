@@ -8,6 +8,7 @@ use outbox_core::{
 use outbox_seaorm::{SeaOrmStore, StartOptions, start_with};
 use outbox_tests::{
     command::outbox,
+    conformance::When,
     database::{Backend, TestDatabase},
     events::NoteTaken,
     for_each_database, for_each_server,
@@ -156,7 +157,7 @@ async fn a_published_occurrence_has_its_own_time_by_the_current_rules_of_its_zon
             Router::builder().recurring(NAME, expression, zone, note).publish(publication),
         );
         for at in ["01 00:00", first] {
-            relay.pass_at(Some(schedules::time(at))).await.unwrap();
+            relay.pass().when(schedules::time(at)).await.unwrap();
         }
         let times: Vec<_> =
             broker.messages().iter().map(|message| message.attributes["time"].parse().ok()).collect();
@@ -248,7 +249,7 @@ async fn a_clock_that_is_set_back_repeats_no_occurrence() {
     let relay = relay(&MemoryStore::default(), "shop", received.router(&daily(), "UTC"));
     let relay = relay.with_config(RelayConfig { retention, ..RelayConfig::default() });
     for days in [0, 1, 0, 1] {
-        relay.pass_at(Some(Utc::now() + TimeDelta::days(days))).await.unwrap();
+        relay.pass().when(Utc::now() + TimeDelta::days(days)).await.unwrap();
     }
     assert_eq!(received.take().len(), 1);
 }

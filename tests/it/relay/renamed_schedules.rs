@@ -5,8 +5,8 @@ use chrono::{TimeDelta, Utc};
 use outbox_core::{OutboxOperator, OutboxStore, Router, RouterBuilder, RowId, testing::MemoryStore};
 use outbox_seaorm::{SeaOrmStore, StartOptions};
 use outbox_tests::{
-    database::TestDatabase, events::NoteTaken, for_each_database, running::Running, schedules::SampleDue,
-    wait::until,
+    conformance::When, database::TestDatabase, events::NoteTaken, for_each_database, running::Running,
+    schedules::SampleDue, wait::until,
 };
 
 for_each_database!(
@@ -37,7 +37,7 @@ async fn a_schedule_that_has_run_before_is_no_new_name_of_a_removed_one() {
     let store = MemoryStore::default();
     let often = || with(Router::builder(), "sync.often", "* * * * *", "sync");
     let both = with(often(), "sync.nightly", NIGHT, "sync");
-    relay(&store, "shop", both).pass_at(Some(Utc::now() - TimeDelta::minutes(5))).await.unwrap();
+    relay(&store, "shop", both).pass().when(Utc::now() - TimeDelta::minutes(5)).await.unwrap();
     assert_eq!(store.rows().len(), 2);
     relay(&store, "shop", often()).pass().await.unwrap();
 }

@@ -4,7 +4,7 @@ use outbox_core::{
 };
 use outbox_seaorm::{SeaOrmStore, append};
 use outbox_tests::{
-    conformance::at,
+    conformance::When,
     database::{Backend, TestDatabase},
     entities::Order,
     events::{NoteTaken, OrderPlaced, placed, placed_many},
@@ -183,7 +183,7 @@ async fn more_unreadable_rows_than_a_batch_delay_nothing(database: &TestDatabase
     let relay = relay(database, seeing(&seen)).with_config(config);
     let mut dead = 0;
     for _ in 0..3 {
-        dead += relay.pass_at(at(0)).await.unwrap().dead;
+        dead += relay.pass().at(0).await.unwrap().dead;
     }
     assert_eq!((dead, seen.count()), (25, 5));
     assert_eq!(
@@ -201,7 +201,7 @@ async fn a_row_without_a_handler_in_this_relay_stays_pending(database: &TestData
     let newer = Envelope::stored(MessageId::new(), "orders.order-placed".into(), 2, "{}".into());
     let unhandled = Envelope::new(&NoteTaken { text: String::new() }).unwrap();
     subject.append(&[newer.clone(), unhandled.clone(), placed(1)]).await;
-    let report = relay(database, seeing(&Seen::default())).pass_at(at(0)).await.unwrap();
+    let report = relay(database, seeing(&Seen::default())).pass().at(0).await.unwrap();
     assert_eq!((report.claimed, report.dispatched), (1, 1));
     for envelope in [newer, unhandled] {
         let row = subject.row(&envelope).await;
@@ -221,7 +221,7 @@ async fn a_failing_handler_runs_max_attempts_times(database: &TestDatabase) {
     // The delays are between three quarters and all of 8, 16 and 16 seconds.
     let mut attempts = Vec::new();
     for second in 0..200 {
-        attempts.extend((relay.pass_at(at(second)).await.unwrap().claimed > 0).then_some(second));
+        attempts.extend((relay.pass().at(second).await.unwrap().claimed > 0).then_some(second));
     }
     let gaps: Vec<_> = attempts.windows(2).map(|pair| pair[1] - pair[0]).collect();
     assert_eq!(attempts.len(), 4);

@@ -193,7 +193,7 @@ async fn a_large_ordered_claim_leaves_keys_for_the_next_one(database: &TestDatab
     subject.store().check().await.unwrap();
     for _ in 0..2 {
         let recovery = Recovery::Beside { slots: 1, single: true };
-        let rows = subject.store().claim_ordered(&request(500, None), recovery).await.unwrap().rows;
+        let rows = subject.store().claim_ordered(&request(500), recovery).await.unwrap().rows;
         let keys: BTreeSet<_> = rows.iter().map(|row| &row.envelope.ordering_key).collect();
         assert_eq!((rows.len(), keys.len()), (500, 250));
     }

@@ -14,7 +14,7 @@ async fn a_spawned_relay_runs_until_it_is_shut_down_also_without_a_handle() {
     let (store, log) = (MemoryStore::default(), Log::default());
     let spawn = async || relay(&store, "shop", log.router(&["mail.send"])).spawn().await.unwrap();
     let first = spawn().await;
-    assert_eq!(store.control(None).await.unwrap().relays.len(), 1);
+    assert_eq!(store.control().await.unwrap().relays.len(), 1);
     let (stopped, shut_down) = tokio::join!(first.stopped(), first.shutdown());
     assert!(stopped.is_ok() && shut_down.is_ok() && first.shutdown().await.is_ok());
     assert_eq!(first.health().status(), HealthStatus::Stopped);

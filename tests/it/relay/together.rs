@@ -6,7 +6,7 @@ use outbox_core::{
 };
 use outbox_seaorm::{Outbox, SeaOrmStore};
 use outbox_tests::{
-    conformance::{BESIDE, at, claim, mark, request},
+    conformance::{BESIDE, When, at, claim, mark, request},
     database::{Backend, TestDatabase, connect},
     entities::Order,
     events::{OrderPlaced, placed, placed_many},
@@ -89,8 +89,7 @@ fn purging(store: &SeaOrmStore, errors: &Errors, ended: &Arc<AtomicBool>) -> Joi
     for _ in 0..5 {
         let (store, errors, ended) = (store.clone(), errors.clone(), ended.clone());
         tasks.spawn(async move {
-            let purge =
-                Purge { target: PurgeTarget::Dispatched, older_than: Duration::ZERO, limit: 20, now: None };
+            let purge = Purge { target: PurgeTarget::Dispatched, older_than: Duration::ZERO, limit: 20 };
             while !ended.load(SeqCst) {
                 match store.purge(&purge).await {
                     Ok(purged) => assert!(purged.rows <= 20),
@@ -215,26 +214,25 @@ async fn every_operation_works(subject: &Sql, first: i64) {
     mark(subject, token, &rows[2..3], &later, at(1)).await;
     mark(subject, token, &rows[3..4], &Transition::Dispatched, at(1)).await;
     assert_eq!(store.replay(ids[0], "ann", None).await.unwrap(), RowId(first + 5));
-    store.skip_at(ids[1], "ann", None, at(2)).await.unwrap();
-    store.retry_now_at(ids[2], at(2)).await.unwrap();
-    store.release_at(ids[4], at(90)).await.unwrap();
+    store.skip(ids[1], "ann", None).at(2).await.unwrap();
+    store.retry_now(ids[2]).at(2).await.unwrap();
+    store.release(ids[4]).at(90).await.unwrap();
     let (token, rows) = claim(subject, 9, at(91)).await;
     assert_eq!(rows.len(), 3);
     mark(subject, token, &rows, &Transition::Dispatched, at(91)).await;
     // Ordered rows with a blocked key.
     let keyed = [placed(1).with_ordering_key("k"), placed(2).with_ordering_key("k")];
     let ids = subject.append(&keyed).await;
-    let claim = request(1, at(92));
-    let claimed = store.claim_ordered(&claim, BESIDE).await.unwrap().rows;
+    let claim = request(1);
+    let claimed = store.claim_ordered(&claim, BESIDE).at(92).await.unwrap().rows;
     mark(subject, claim.token, &claimed, &dead, at(92)).await;
-    let blocked = store.blocked_keys_at(9, at(93)).await.unwrap();
+    let blocked = store.blocked_keys(9).at(93).await.unwrap();
     assert_eq!((blocked[0].head, blocked[0].followers), (ids[0], 1));
-    assert_eq!(store.signals_at(at(93)).await.unwrap().blocked.followers, 1);
+    assert_eq!(store.signals().at(93).await.unwrap().blocked.followers, 1);
     for (id, envelope) in ids.into_iter().zip(&keyed) {
-        store.skip_at(id, "ann", None, at(93)).await.unwrap();
+        store.skip(id, "ann", None).at(93).await.unwrap();
         assert_eq!(subject.row(envelope).await.status, Status::Dead);
     }
-    let purge =
-        Purge { target: PurgeTarget::Dispatched, older_than: Duration::ZERO, limit: 100, now: at(99) };
-    assert_eq!(store.purge(&purge).await.unwrap().rows, 4);
+    let purge = Purge { target: PurgeTarget::Dispatched, older_than: Duration::ZERO, limit: 100 };
+    assert_eq!(store.purge(&purge).at(99).await.unwrap().rows, 4);
 }

@@ -57,7 +57,7 @@ async fn a_purge_makes_only_earlier_saves_unknown(database: &TestDatabase) {
     let (mut order, store) = (saved(database, "A-1", true).await, SeaOrmStore::new(database.db.clone()));
     deliver(database, None).await;
     let older_than = Duration::from_millis(1_100);
-    let purge = Purge { target: PurgeTarget::Dispatched, older_than, limit: 9, now: None };
+    let purge = Purge { target: PurgeTarget::Dispatched, older_than, limit: 9 };
     until("the event is purged", || async { store.purge(&purge).await.unwrap().rows == 1 }).await;
     assert_unknown(database, &mut order).await;
     let error = saved(database, "A-2", false).await.save(&database.db).await.unwrap_err();

@@ -8,7 +8,7 @@ use outbox_seaorm::{
     MessageId, Outbox, OutboxEvent, OutboxTransaction, SaveError, ScheduleChange, Scheduled, saving::DueTime,
 };
 use outbox_tests::{
-    conformance::request,
+    conformance::{When, request},
     database::TestDatabase,
     entities::Order,
     events::{CodeRequested, CustomerMoved},
@@ -49,8 +49,8 @@ async fn reschedule(database: &TestDatabase, id: MessageId, due: DueTime) -> Sch
 /// Claims as a relay does in so many minutes, and returns the minutes that each event has left.
 async fn claim_in(database: &TestDatabase, minutes: i64) -> Vec<u64> {
     let now = Some(Utc::now() + TimeDelta::minutes(minutes));
-    let request = ClaimRequest { routes: &[CodeRequested::NAME], ..request(9, now) };
-    let rows = Sql::new(database).store().claim(&request).await.unwrap().rows;
+    let request = ClaimRequest { routes: &[CodeRequested::NAME], ..request(9) };
+    let rows = Sql::new(database).store().claim(&request).when(now).await.unwrap().rows;
     rows.iter().map(|row| (row.time_left.unwrap().as_secs() + 30) / 60).collect()
 }
 
@@ -84,8 +84,8 @@ async fn a_cancelled_event_is_purged_like_a_delivered_one(database: &TestDatabas
     store.skip(store.find(skipped).await.unwrap().unwrap().id, "the application", None).await.unwrap();
     for (hours, purged) in [(0, 0), (3, 1)] {
         let now = Some(Utc::now() + TimeDelta::hours(hours));
-        let purge = Purge { target: PurgeTarget::Dispatched, older_than: HOUR, limit: 9, now };
-        assert_eq!(store.purge(&purge).await.unwrap().rows, purged);
+        let purge = Purge { target: PurgeTarget::Dispatched, older_than: HOUR, limit: 9 };
+        assert_eq!(store.purge(&purge).when(now).await.unwrap().rows, purged);
     }
     assert!(store.find(cancelled).await.unwrap().is_none());
 }
@@ -99,7 +99,13 @@ async fn a_cancelled_reminder_is_not_stored_again_before_its_time(database: &Tes
     };
     let purge_on = async |day: i64, target| {
         let now = Some(Utc::now() + TimeDelta::days(day));
-        subject.store().purge(&Purge { target, older_than: 7 * 24 * HOUR, limit: 9, now }).await.unwrap().rows
+        subject
+            .store()
+            .purge(&Purge { target, older_than: 7 * 24 * HOUR, limit: 9 })
+            .when(now)
+            .await
+            .unwrap()
+            .rows
     };
     plan().await;
     assert_eq!(cancel(database, id).await.unwrap(), ScheduleChange::Done);

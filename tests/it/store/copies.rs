@@ -38,7 +38,7 @@ async fn marked_sample(database: &TestDatabase, subject: &Sql, transition: Trans
     subject.append(&[placed(7).with_ordering_key("order/7")]).await;
     database.db.execute_unprepared(SAMPLE).await.unwrap();
 
-    let request = request(1, None);
+    let request = request(1);
     let rows = subject.store().claim_ordered(&request, BESIDE).await.unwrap().rows;
     assert_eq!(mark(subject, request.token, &rows, &transition, None).await.marked, 1);
     rows[0].id

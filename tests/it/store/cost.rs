@@ -5,7 +5,7 @@ use outbox_core::{
 };
 use outbox_seaorm::SeaOrmStore;
 use outbox_tests::{
-    conformance::{BESIDE, at, claim, mark, request},
+    conformance::{BESIDE, When, at, claim, mark, request},
     database::{Backend, TestDatabase, connect},
     events::{OrderPlaced, placed, placed_many},
     for_each_database,
@@ -50,13 +50,13 @@ async fn cost(database: &TestDatabase) -> Option<i64> {
         db.execute_unprepared("SET optimizer_switch = 'index_condition_pushdown=off'").await.unwrap();
     }
     // The first claim isn't measured, because it also reads the catalogue.
-    assert_eq!(store.recover(&request(1, None), BESIDE).await.unwrap().rows, []);
+    assert_eq!(store.recover(&request(1), BESIDE).await.unwrap().rows, []);
     let before = rows_read(&db).await;
     statements.take();
-    let claim = request(10, None);
+    let claim = request(10);
     let claimed = store.claim(&claim).await.unwrap().rows;
     assert_eq!(claimed.len(), 10);
-    assert_eq!(store.recover(&request(1, None), BESIDE).await.unwrap().rows, []);
+    assert_eq!(store.recover(&request(1), BESIDE).await.unwrap().rows, []);
     let sent = statements.take_filled();
     let cost = match database.backend {
         Backend::MySql => Some(rows_read(&db).await - before),
@@ -116,8 +116,8 @@ async fn uses_the_live_index(database: &TestDatabase) {
     let mut db = database.connect().await;
     let statements = Statements::listen(&mut db);
     let store = SeaOrmStore::new(db);
-    store.claim(&request(10, at(0))).await.unwrap();
-    store.recover(&request(10, at(0)), BESIDE).await.unwrap();
+    store.claim(&request(10)).at(0).await.unwrap();
+    store.recover(&request(10), BESIDE).at(0).await.unwrap();
     let sent = statements.take();
     assert!(!sent.is_empty());
     for sql in sent.iter().filter(|sql| sql.contains("finished_at IS NULL")) {
@@ -199,10 +199,10 @@ async fn cost_of_signals(database: &TestDatabase) -> Option<i64> {
     let statements = Statements::listen(&mut db);
     let store = SeaOrmStore::new(db.clone());
     // More than a minute later, because rows of the last minute are counted.
-    store.signals_at(at(90)).await.unwrap();
+    store.signals().at(90).await.unwrap();
     let before = rows_read(&db).await;
     statements.take();
-    let signals = store.signals_at(at(90)).await.unwrap();
+    let signals = store.signals().at(90).await.unwrap();
     assert_eq!((signals.total(|event| event.ready), signals.total(EventSignals::dead_letters)), (3, 1));
     let sent = statements.take_filled();
     let cost = match database.backend {
@@ -259,7 +259,7 @@ async fn rows_that_are_finished_cost_the_signals_nothing(database: &TestDatabase
         mark(&subject, token, dispatched, &Transition::Dispatched, at(0)).await;
         mark(&subject, token, skipped, &dead, at(0)).await;
         for row in skipped {
-            subject.store().skip_at(row.id, "ann", None, at(0)).await.unwrap();
+            subject.store().skip(row.id, "ann", None).at(0).await.unwrap();
         }
     }
     // The claims took the older rows, so as many are left as before.
@@ -385,8 +385,8 @@ async fn cost_of_runs(database: &TestDatabase, rows_of_key: i32) -> i64 {
     // Without a check, the store sends its statements instead of calling a function.
     let store = SeaOrmStore::new(db.clone());
     let before = rows_read(&db).await;
-    let request = request(600, at(0));
-    let claimed = store.claim_ordered(&request, BESIDE).await.unwrap().rows;
+    let request = request(600);
+    let claimed = store.claim_ordered(&request, BESIDE).at(0).await.unwrap().rows;
     assert_eq!(claimed.len(), 600);
     let sent = statements.take_filled();
     let mut cost = rows_read(&db).await - before;

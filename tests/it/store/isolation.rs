@@ -5,7 +5,7 @@ use outbox_core::{
 };
 use outbox_seaorm::{Outbox, SeaOrmStore};
 use outbox_tests::{
-    conformance::{at, claim},
+    conformance::{When, claim},
     database::{TestDatabase, connect},
     entities::Order,
     events::{OrderPlaced, placed, placed_many},
@@ -91,7 +91,7 @@ async fn a_check_for_due_rows_takes_no_predicate_locks(database: &TestDatabase) 
     // Predicate locks last as long as a transaction that has overlapped theirs.
     let request = db.begin().await.unwrap();
     request.execute_unprepared("SELECT 1").await.unwrap();
-    assert!(!store.may_have_due_rows(&[EventName::stored("orders.order-placed", 1)], None).await.unwrap());
+    assert!(!store.may_have_due_rows(&[EventName::stored("orders.order-placed", 1)]).await.unwrap());
     let here = "database = (SELECT oid FROM pg_database WHERE datname = current_database())";
     assert_eq!(database.count(&format!("pg_locks WHERE mode = 'SIReadLock' AND {here}")).await, 0);
     request.rollback().await.unwrap();
@@ -156,7 +156,7 @@ async fn a_mark_is_retried_after_a_deadlock(database: &TestDatabase) {
             let mark = |id| Mark { id, token, transition: later.clone(), is_replay: false };
             // The other transaction can have locked the rows again by the second try.
             let marks = [mark(first.id), mark(last.id)];
-            while let Err(error) = database.store().mark(&marks, None).await {
+            while let Err(error) = database.store().mark(&marks).await {
                 assert!(error.source().is_some_and(<dyn Error>::is::<MarksHeldUp>), "{error}");
             }
         }
@@ -180,7 +180,7 @@ async fn a_mark_is_retried_after_a_deadlock(database: &TestDatabase) {
 async fn purge_until(store: SeaOrmStore, stopped: watch::Receiver<bool>) {
     while !*stopped.borrow() {
         for target in [PurgeTarget::Resolved, PurgeTarget::Dispatched, PurgeTarget::History] {
-            let purge = Purge { target, older_than: Duration::ZERO, limit: 1_000, now: None };
+            let purge = Purge { target, older_than: Duration::ZERO, limit: 1_000 };
             store.purge(&purge).await.unwrap();
         }
     }
@@ -226,16 +226,16 @@ async fn purges_conflict_with_no_other_transaction(database: &TestDatabase) {
 async fn an_old_lock_of_a_key_is_purged_unless_it_is_held(database: &TestDatabase) {
     let subject = Sql::new(database);
     subject.append(&["a", "b"].map(|key| placed(1).with_ordering_key(key))).await;
-    let purge = Purge { target: PurgeTarget::Keys, older_than: Duration::ZERO, limit: 9, now: at(0) };
+    let purge = Purge { target: PurgeTarget::Keys, older_than: Duration::ZERO, limit: 9 };
     if database.backend.has_concurrent_writers() {
         let tx = database.db.begin().await.unwrap();
         Outbox::default().append_ordered(&tx, "a", PLACED).await.unwrap();
-        let purged = timeout(Duration::from_secs(30), subject.store().purge(&purge)).await;
+        let purged = timeout(Duration::from_secs(30), subject.store().purge(&purge).at(0)).await;
         assert_eq!(purged.expect("it doesn't wait for the lock").unwrap().rows, 1);
         tx.commit().await.unwrap();
         assert_eq!(database.count("outbox_keys").await, 1);
     }
-    subject.store().purge(&purge).await.unwrap();
+    subject.store().purge(&purge).at(0).await.unwrap();
     assert_eq!(database.count("outbox_keys").await, 0);
     subject.append(&[placed(3).with_ordering_key("a")]).await;
 }
@@ -244,7 +244,7 @@ async fn an_open_transaction_is_not_reported_as_missing_tables(database: &TestDa
     let db = connect(&database.url, 1).await;
     db.execute_unprepared("BEGIN").await.unwrap();
     db.query_one_raw(Statement::from_string(db.get_database_backend(), "SELECT 1")).await.unwrap();
-    let purge = Purge { target: PurgeTarget::Dispatched, older_than: Duration::ZERO, limit: 1, now: None };
+    let purge = Purge { target: PurgeTarget::Dispatched, older_than: Duration::ZERO, limit: 1 };
     let error = SeaOrmStore::new(db.clone()).purge(&purge).await.unwrap_err().to_string();
     assert!(error.contains("still in a transaction") && !error.contains("migrations"), "{error}");
     db.close().await.unwrap();

@@ -11,7 +11,7 @@ use outbox_core::{
     testing::MemoryStore,
 };
 use outbox_tests::{
-    conformance::{self, at},
+    conformance::{self, When, at},
     database::TestDatabase,
     for_each_database,
     subject::{Sql, Subject},
@@ -174,16 +174,16 @@ impl Model<'_> {
 
     async fn step(&mut self, op: Op) {
         let now = self.now();
-        let may_have_rows = self.sql.store().may_have_due_rows(&EVENTS, now).await.unwrap();
-        assert_eq!(self.memory.may_have_due_rows(&EVENTS, now).await.unwrap(), may_have_rows);
+        let may_have_rows = self.sql.store().may_have_due_rows(&EVENTS).when(now).await.unwrap();
+        assert_eq!(self.memory.may_have_due_rows(&EVENTS).when(now).await.unwrap(), may_have_rows);
         let held = self.held.len();
         match op {
             Op::Wait { seconds } => self.second += seconds,
             Op::Append { event } => self.store(&envelope(event)).await,
             Op::Claim { limit, routes } => {
-                let request = request(&EVENTS[..routes], limit, now);
-                let memory = self.memory.claim(&request).await.unwrap();
-                let sql = self.sql.store().claim(&request).await.unwrap();
+                let request = request(&EVENTS[..routes], limit);
+                let memory = self.memory.claim(&request).when(now).await.unwrap();
+                let sql = self.sql.store().claim(&request).when(now).await.unwrap();
                 self.hold(request.token, [&memory.rows, &sql.rows]);
             }
             Op::AppendToKey { event, key } => {
@@ -192,21 +192,24 @@ impl Model<'_> {
             }
             Op::ClaimOrdered { limit, routes, proceed, recovery } => {
                 let proceed: &[&str] = if proceed { &["model.a"] } else { &[] };
-                let request = ClaimRequest { proceed, ..request(&EVENTS[..routes], limit, now) };
-                self.claim_ordered(request, recovery).await;
+                let request = ClaimRequest { proceed, ..request(&EVENTS[..routes], limit) };
+                self.claim_ordered(request, recovery).when(now).await;
             }
             Op::Recover { recovery } => {
-                let request = request(&EVENTS, 3, now);
-                let memory = self.memory.recover(&request, recovery).await.unwrap();
-                let sql = self.sql.store().recover(&request, recovery).await.unwrap();
+                let request = request(&EVENTS, 3);
+                let memory = self.memory.recover(&request, recovery).when(now).await.unwrap();
+                let sql = self.sql.store().recover(&request, recovery).when(now).await.unwrap();
                 self.same(request.token, &memory, &sql);
             }
             Op::Mark { claim, reports, deletes } => self.mark(claim, &reports, deletes).await,
             Op::GiveBack { claim } => self.write(claim, Transition::Release).await,
             Op::Renew { claim } => self.renew(claim).await,
             Op::Purge { target, seconds } => {
-                let purge = Purge { target, older_than: Duration::from_secs(seconds), limit: 100, now };
-                let [memory, sql] = [self.memory.purge(&purge).await, self.sql.store().purge(&purge).await];
+                let purge = Purge { target, older_than: Duration::from_secs(seconds), limit: 100 };
+                let [memory, sql] = [
+                    self.memory.purge(&purge).when(now).await,
+                    self.sql.store().purge(&purge).when(now).await,
+                ];
                 assert_eq!(memory.unwrap(), sql.unwrap());
             }
             verb => self.operate(verb).await,
@@ -262,8 +265,8 @@ impl Model<'_> {
             transition: transition.clone(),
             is_replay: held.row.replay > 0,
         };
-        let memory = self.memory.mark(&[mark(0)], self.now()).await.unwrap();
-        let sql = self.sql.store().mark(&[mark(1)], self.now()).await.unwrap();
+        let memory = self.memory.mark(&[mark(0)]).when(self.now()).await.unwrap();
+        let sql = self.sql.store().mark(&[mark(1)]).when(self.now()).await.unwrap();
         assert_eq!(memory, sql, "{transition:?}");
     }
 
@@ -272,8 +275,8 @@ impl Model<'_> {
         let rows = |store: usize| [(self.twins[held.twin].ids[store], held.token)];
         let (memory, sql) = (rows(0), rows(1));
         let now = self.now();
-        let memory = self.memory.renew(&Renewal { rows: &memory, lease: LEASE, now }).await.unwrap();
-        let sql = self.sql.store().renew(&Renewal { rows: &sql, lease: LEASE, now }).await.unwrap();
+        let memory = self.memory.renew(&Renewal { rows: &memory, lease: LEASE }).when(now).await.unwrap();
+        let sql = self.sql.store().renew(&Renewal { rows: &sql, lease: LEASE }).when(now).await.unwrap();
         assert_eq!((memory.lost.len(), memory.skipped.len()), (sql.lost.len(), sql.skipped.len()));
     }
 
@@ -305,18 +308,22 @@ impl Model<'_> {
             }
             Op::Skip { .. } => {
                 let _ = both([
-                    memory.skip_at(twin.ids[0], "ann", Some("why"), now).await,
-                    sql.skip_at(twin.ids[1], "ann", Some("why"), now).await,
+                    memory.skip(twin.ids[0], "ann", Some("why")).when(now).await,
+                    sql.skip(twin.ids[1], "ann", Some("why")).when(now).await,
                 ]);
             }
             Op::RetryNow { .. } => {
-                let results =
-                    [memory.retry_now_at(twin.ids[0], now).await, sql.retry_now_at(twin.ids[1], now).await];
+                let results = [
+                    memory.retry_now(twin.ids[0]).when(now).await,
+                    sql.retry_now(twin.ids[1]).when(now).await,
+                ];
                 let _ = both(results);
             }
             _ => {
-                let _ =
-                    both([memory.release_at(twin.ids[0], now).await, sql.release_at(twin.ids[1], now).await]);
+                let _ = both([
+                    memory.release(twin.ids[0]).when(now).await,
+                    sql.release(twin.ids[1]).when(now).await,
+                ]);
             }
         }
     }
@@ -385,13 +392,13 @@ fn envelope(event: usize) -> Envelope {
     Envelope::stored(MessageId::new(), name.into_owned(), version, "{}".into())
 }
 
-fn request(routes: &[EventName], limit: u32, now: Option<DateTime<Utc>>) -> ClaimRequest<'_> {
+fn request(routes: &[EventName], limit: u32) -> ClaimRequest<'_> {
     ClaimRequest {
         claimed_by: "relay",
         token: LeaseToken::new(),
         lease: LEASE,
         routes,
-        ..conformance::request(limit, now)
+        ..conformance::request(limit)
     }
 }
 

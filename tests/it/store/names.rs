@@ -4,7 +4,7 @@ use outbox_core::{
 };
 use outbox_seaorm::{Aggregate, EventBuffer, SeaOrmStore, TableNames};
 use outbox_tests::{
-    conformance::at,
+    conformance::When,
     database::{Backend, TestDatabase, connect},
     entities::notes,
     events::{CustomerMoved, OrderPlaced},
@@ -91,23 +91,22 @@ async fn every_statement_honours_schema_and_prefix(database: &TestDatabase) {
     };
     let router = Router::builder().on("tests.handle", handle).build().unwrap();
     let store = ODD.store(db.clone());
-    let lost = outbox_tests::conformance::request(1, at(0));
-    assert_eq!(store.claim(&lost).await.unwrap().rows.len(), 1);
+    let lost = outbox_tests::conformance::request(1);
+    assert_eq!(store.claim(&lost).at(0).await.unwrap().rows.len(), 1);
     let retry = RetryPolicy { max_attempts: 1, ..RetryPolicy::default() };
     assert_eq!(store.signals().await.unwrap().tables, "My \"App`.Select outbox");
     let relay = Relay::new(store, router).with_config(RelayConfig { retry, ..RelayConfig::default() });
-    let report = relay.pass_at(at(100)).await.unwrap();
+    let report = relay.pass().at(100).await.unwrap();
     assert_eq!((report.claimed, report.dispatched, report.dead), (3, 2, 1));
     // Past the earlier due rows the vanished one has come to the front.
-    let report = relay.pass_at(at(200)).await.unwrap();
+    let report = relay.pass().at(200).await.unwrap();
     assert_eq!(report.claimed, 0, "it was recovered in the first pass");
     let rows = table(database, "outbox");
     assert_eq!(count(&db, format!("{rows} WHERE status = 'dispatched'")).await, 2);
     assert_eq!(count(&db, table(database, "outbox_attempts")).await, 2);
     assert_eq!(count(&db, table(database, "outbox_keys")).await, 1);
-    let purge =
-        Purge { target: PurgeTarget::Dispatched, older_than: Duration::ZERO, limit: 10, now: at(1000) };
-    assert_eq!(relay.store().purge(&purge).await.unwrap().rows, 2);
+    let purge = Purge { target: PurgeTarget::Dispatched, older_than: Duration::ZERO, limit: 10 };
+    assert_eq!(relay.store().purge(&purge).at(1000).await.unwrap().rows, 2);
     assert_eq!((count(&db, rows).await, database.count("outbox").await), (2, 0));
     if database.backend == Backend::MySql {
         db.execute_unprepared("DROP DATABASE `My \"App```").await.unwrap();

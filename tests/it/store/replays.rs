@@ -4,7 +4,7 @@ use outbox_core::{
     spi::{AttemptOutcome, FailedAttempt, Transition},
 };
 use outbox_tests::{
-    conformance::{BESIDE, at, mark, request},
+    conformance::{BESIDE, When, at, mark, request},
     database::TestDatabase,
     events::placed,
     for_each_database,
@@ -16,8 +16,8 @@ for_each_database!(further_replays_cost_a_claim_and_a_mark_no_statement);
 async fn further_replays_cost_a_claim_and_a_mark_no_statement(database: &TestDatabase) {
     let (subject, statements) = Sql::heard(database).await;
     let claim = async || {
-        let request = request(99, at(0));
-        (request.token, subject.store().claim_ordered(&request, BESIDE).await.unwrap().rows)
+        let request = request(99);
+        (request.token, subject.store().claim_ordered(&request, BESIDE).at(0).await.unwrap().rows)
     };
     let mut counts = Vec::new();
     for keys in [2, 6] {

@@ -16,7 +16,7 @@ use outbox_core::{
 };
 use outbox_seaorm::{HandlerPool, Inbox, Once, Outbox, SaveError, SeaOrmStore, Tx, migrate};
 use outbox_tests::{
-    conformance::{Time, at, request},
+    conformance::{Time, When, request},
     database::TestDatabase,
     entities::Note,
     events::{CodeRequested, CustomerMoved, NoteTaken, placed},
@@ -84,19 +84,19 @@ with_role! {
     relay: check_setup() -> Result<(), StoreError>;
     relay: risks(scope: outbox_core::spi::RiskScope) -> Result<Vec<outbox_core::SetupRisk>, StoreError>;
     relay: check_states(states: &States) -> Result<(), StoreError>;
-    relay: may_have_due_rows(routes: &[EventName], now: Option<Time>) -> Result<bool, StoreError>;
+    relay: may_have_due_rows(routes: &[EventName]) -> Result<bool, StoreError>;
     relay: unfinished_rows(message: MessageId) -> Result<Vec<(RowId, EventName)>, StoreError>;
     relay: check() -> Result<(), StoreError>;
     relay: claim(request: &ClaimRequest<'_>) -> Result<Claimed, StoreError>;
     relay: claim_ordered(request: &ClaimRequest<'_>, recovery: Recovery) -> Result<Claimed, StoreError>;
     relay: recover(request: &ClaimRequest<'_>, recovery: Recovery) -> Result<Claimed, StoreError>;
-    relay: mark(marks: &[Mark], now: Option<Time>) -> Result<MarkReport, StoreError>;
+    relay: mark(marks: &[Mark]) -> Result<MarkReport, StoreError>;
     relay: renew(renewal: &Renewal<'_>) -> Result<RenewalReport, StoreError>;
     relay: retry_failing(request: &RetryFailing<'_>) -> Result<RetryReport, StoreError>;
     relay: purge(purge: &Purge) -> Result<PurgeReport, StoreError>;
     relay: announce(announcement: &Announcement<'_>) -> Result<(), StoreError>;
     relay: withdraw(relay: &str) -> Result<(), StoreError>;
-    relay: control(now: Option<Time>) -> Result<Control, StoreError>;
+    relay: control() -> Result<Control, StoreError>;
     relay: update_registry(update: &RegistryUpdate<'_>) -> Result<u64, StoreError>;
     relay: open_queue_keys(keys: &BTreeSet<String>) -> Result<BTreeSet<String>, StoreError>;
     relay: next_handled(handler: &str, rows: &[(String, RowId)]) -> Result<BTreeMap<RowId, RowId>, StoreError>;
@@ -106,15 +106,15 @@ with_role! {
     relay: catch_up_step(step: &mut Step) -> Result<(), StoreError>;
     relay: clock() -> Result<Time, StoreError>;
     relay: change_effect(change: &EffectChange<'_>) -> Result<Option<Effect>, StoreError>;
-    relay: correct_due_times(now: Option<Time>) -> Result<u64, StoreError>;
+    relay: correct_due_times() -> Result<u64, StoreError>;
     relay: unfinished_events() -> Result<BTreeSet<EventName>, StoreError>;
-    relay: age_of(id: RowId, now: Option<Time>) -> Result<Option<Duration>, StoreError>;
+    relay: age_of(id: RowId) -> Result<Option<Duration>, StoreError>;
     relay: find(id: MessageId) -> Result<Option<OutboxRow>, StoreError>;
 }
 
 with_role! {
     OutboxOperator {}
-    operator: repair_batch(repair: Repair<'_>, ids: &[RowId], now: Option<Time>) -> Result<Vec<Result<RowId, OperateError>>, StoreError>;
+    operator: repair_batch(repair: Repair<'_>, ids: &[RowId]) -> Result<Vec<Result<RowId, OperateError>>, StoreError>;
     operator: process_again(id: RowId, by: &str, reason: Option<&str>) -> Result<RowId, OperateError>;
     operator: publish_again(request: &PublishAgain<'_>, by: &str, reason: Option<&str>) -> Result<u64, OperateError>;
     operator: catch_up(request: &CatchUp<'_>, by: &str, reason: Option<&str>) -> Result<CatchUpReport, OperateError>;
@@ -123,11 +123,11 @@ with_role! {
     operator: erase_messages(request: &Erase<'_>, messages: &[MessageId]) -> Result<u64, StoreError>;
     operator: received_events() -> Result<Option<Box<dyn OutboxOperator>>, StoreError>;
     operator: retire(handler: &str, event: Option<&str>, by: &str) -> Result<u64, OperateError>;
-    operator: release_at(id: RowId, now: Option<Time>) -> Result<(), OperateError>;
+    operator: release(id: RowId) -> Result<(), OperateError>;
     operator: pause(pause: &Pause, by: &str, reason: Option<&str>) -> Result<(), OperateError>;
     operator: resume(pause: &Pause) -> Result<bool, OperateError>;
-    viewer: blocked_keys_at(limit: u32, now: Option<Time>) -> Result<Vec<BlockedKey>, StoreError>;
-    viewer: signals_at(now: Option<Time>) -> Result<Signals, StoreError>;
+    viewer: blocked_keys(limit: u32) -> Result<Vec<BlockedKey>, StoreError>;
+    viewer: signals() -> Result<Signals, StoreError>;
     viewer: list(request: &ListRequest<'_>) -> Result<ListPage, StoreError>;
     viewer: candidates(request: &ListRequest<'_>) -> Result<Vec<RowId>, StoreError>;
     viewer: list_among(request: &ListRequest<'_>, ids: &[RowId]) -> Result<ListPage, StoreError>;
@@ -252,15 +252,15 @@ async fn handle(db: &DatabaseConnection) {
     let router = router.on("tests.count", count).on("tests.accept", accept).on("tests.follow", follow);
     let relay = Relay::new(SeaOrmStore::new(db.clone()), router.build().unwrap());
     assert_eq!(relay.pass().await.unwrap().dispatched, 3);
-    assert_eq!(relay.pass_at(at(0)).await.unwrap().dispatched, 1);
+    assert_eq!(relay.pass().at(0).await.unwrap().dispatched, 1);
     for (target, rows) in [(PurgeTarget::Dispatched, 4), (PurgeTarget::History, 1), (PurgeTarget::Keys, 1)] {
-        let purge = Purge { target, older_than: Duration::ZERO, limit: 9, now: at(100) };
-        assert_eq!(relay.store().purge(&purge).await.unwrap().rows, rows, "{target:?}");
+        let purge = Purge { target, older_than: Duration::ZERO, limit: 9 };
+        assert_eq!(relay.store().purge(&purge).at(100).await.unwrap().rows, rows, "{target:?}");
     }
     let inbox = Inbox::default();
     let handled = inbox.once_in(db, "tests", MessageId::new(), async |_| Ok::<_, SaveError>(())).await;
     assert_eq!(handled.unwrap(), Once::Done(()));
-    assert_eq!(inbox.purge_at(db, Duration::ZERO, 9, at(100)).await.unwrap(), 1);
+    assert_eq!(inbox.purge_in_batches(db, Duration::ZERO, 9).at(100).await.unwrap(), 1);
 }
 
 async fn no_role_may_do_more(database: &TestDatabase) {
@@ -281,7 +281,7 @@ async fn no_role_may_do_more(database: &TestDatabase) {
         let store = SeaOrmStore::new(db.clone());
         let refused = match role {
             "producer" => store.find(event.message_id).await.unwrap_err(),
-            "operator" => store.claim(&request(1, None)).await.unwrap_err(),
+            "operator" => store.claim(&request(1)).await.unwrap_err(),
             "viewer" => match store.skip(id, "ann", None).await {
                 Err(OperateError::Store(error)) => error,
                 other => panic!("{other:?}"),

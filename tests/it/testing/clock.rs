@@ -1,17 +1,18 @@
 use outbox_core::{
-    DueTime, Envelope, HandlerError, MessageContext, Router, Scheduled, State,
+    DueTime, Envelope, HandlerError, MessageContext, Relay, Router, Scheduled, State,
     testing::{MemoryStore, TestRelay},
 };
 use outbox_seaorm::{Outbox, OutboxTransaction, ScheduleChange, StartOptions, Tx, append};
 use outbox_tests::{
     database::TestDatabase,
     entities::Order,
-    events::{NoteTaken, OrderPlaced, placed},
+    events::{NoteTaken, OrderPlaced, placed, placed_many},
     for_each_database,
     subject::{Memory, Sql, Subject},
-    test_clock::{self, DAY, reminder},
+    test_clock::{self, DAY, Mails, reminder},
 };
 use sea_orm::DatabaseConnection;
+use std::time::Duration;
 
 macro_rules! on_each_store {
     ($($name:ident,)+) => {
@@ -40,6 +41,8 @@ on_each_store! {
     an_expired_event_fails_the_assertions_of_its_drain,
     a_test_can_deliver_only_what_is_due,
     a_year_has_twelve_monthly_occurrences,
+    an_open_circuit_spares_attempts_and_closes_after_the_outage,
+    a_requested_delay_holds_back_new_events_until_a_crash,
 }
 
 for_each_database! {
@@ -170,4 +173,22 @@ async fn a_long_outage_of_a_handler_takes_few_passes_and_ends_soon_after_its_rec
         let late = store.rows()[0].finished_at.unwrap() - end;
         assert!(drained.passes < 200 && late.num_minutes() <= minutes, "{late} {drained:?}");
     }
+}
+
+/// Jitter decides which events are probes, so the numbers aren't equal.
+#[outbox_tests::test(start_paused = true)]
+async fn a_test_relay_calls_a_failing_handler_about_as_often_as_a_running_relay() {
+    let span = Duration::from_mins(10);
+    let [(running, of_running), (test, of_test)] = [(); 2].map(|()| {
+        let (store, mails) = (MemoryStore::default(), Mails::default());
+        store.append_envelopes(&placed_many(30)).unwrap();
+        mails.set_outage(Some(|| HandlerError::transient("connection refused")));
+        (store, mails)
+    });
+    Relay::new(running, of_running.router().build().unwrap()).run(tokio::time::sleep(span)).await.unwrap();
+    TestRelay::new(test, of_test.router().build().unwrap()).run_for(span).await;
+
+    let (expected, calls) = (of_running.calls().len(), of_test.calls().len());
+    eprintln!("XX {expected} {calls} {} {}", of_running.flagged(), of_test.flagged());
+    assert!((expected / 2..expected * 2).contains(&calls), "{calls} calls instead of about {expected}");
 }

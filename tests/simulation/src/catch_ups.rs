@@ -83,7 +83,7 @@ impl<D: Database> Tables<D> {
         }
         stage.travel().await;
         if let Some(older_than) = retention {
-            let purge = Purge { target: PurgeTarget::Dispatched, older_than, limit: 1_000, now: None };
+            let purge = Purge { target: PurgeTarget::Dispatched, older_than, limit: 1_000 };
             self.purge(&purge).await.expect("the operator's store has no faults");
         }
     }

@@ -5,7 +5,7 @@ use crate::{
     events,
     history::{Entry, Process},
     scenario::{Fault, Handler, StoreCall},
-    tables::{Answer, Now, Tables},
+    tables::{Answer, Tables},
 };
 use async_trait::async_trait;
 use chrono::{DateTime, Utc};
@@ -186,7 +186,7 @@ impl<D: Database> FaultyStore<D> {
     }
 
     async fn write(&self, marks: &[Mark]) -> Answer<MarkReport> {
-        let report = self.tables.mark(marks, None).await?;
+        let report = self.tables.mark(marks).await?;
         self.tables.stage.note(|| {
             let marks: Vec<_> = marks.iter().map(describe).collect();
             format!("{} marks {}; {} lost", self.process, marks.join(", "), report.lost)
@@ -237,7 +237,7 @@ impl<D: Database> OutboxStore for FaultyStore<D> {
         self.disturbed_claim(Claim::Recover(recovery), request).await
     }
 
-    async fn mark(&self, marks: &[Mark], _: Option<DateTime<Utc>>) -> Answer<MarkReport> {
+    async fn mark(&self, marks: &[Mark]) -> Answer<MarkReport> {
         self.tables.stage.travel().await;
         self.unless_late(StoreCall::Mark, |store| {
             let marks = marks.to_vec();
@@ -254,7 +254,7 @@ impl<D: Database> OutboxStore for FaultyStore<D> {
         }
         self.unless_late(StoreCall::Renew, |Self { tables, .. }| {
             let (rows, lease) = (renewal.rows.to_vec(), renewal.lease);
-            async move { tables.renew(&Renewal { rows: &rows, lease, now: None }).await }
+            async move { tables.renew(&Renewal { rows: &rows, lease }).await }
         })?;
         self.call(StoreCall::Renew, self.tables.renew(renewal)).await
     }
@@ -278,8 +278,7 @@ impl<D: Database> OutboxStore for FaultyStore<D> {
     async fn announce(&self, announcement: &Announcement<'_>) -> Answer<()> {
         self.tables.stage.travel().await;
         self.unless_late(StoreCall::Announce, |Self { tables, .. }| {
-            let Announcement { relay, program, handlers, publications, lasts, is_new, now, .. } =
-                *announcement;
+            let Announcement { relay, program, handlers, publications, lasts, is_new, .. } = *announcement;
             let publications: Vec<_> = publications.iter().map(|id| (*id).to_owned()).collect();
             let owned =
                 (relay.to_owned(), program.to_owned(), handlers.clone(), announcement.proceed.to_vec());
@@ -295,7 +294,6 @@ impl<D: Database> OutboxStore for FaultyStore<D> {
                     schedules: &[],
                     lasts,
                     is_new,
-                    now,
                 };
                 tables.announce(&late).await
             }
@@ -307,8 +305,8 @@ impl<D: Database> OutboxStore for FaultyStore<D> {
         self.call(StoreCall::Announce, self.tables.withdraw(relay)).await
     }
 
-    async fn control(&self, now: Option<DateTime<Utc>>) -> Answer<Control> {
-        self.call(StoreCall::Control, self.tables.control(now)).await
+    async fn control(&self) -> Answer<Control> {
+        self.call(StoreCall::Control, self.tables.control()).await
     }
 
     async fn update_registry(&self, update: &RegistryUpdate<'_>) -> Answer<u64> {
@@ -352,8 +350,8 @@ impl<D: Database> OutboxStore for FaultyStore<D> {
         self.call(StoreCall::Other, self.tables.unfinished_events()).await
     }
 
-    async fn may_have_due_rows(&self, routes: &[EventName], now: Now) -> Answer<bool> {
-        self.call(StoreCall::Claim, self.tables.may_have_due_rows(routes, now)).await
+    async fn may_have_due_rows(&self, routes: &[EventName]) -> Answer<bool> {
+        self.call(StoreCall::Claim, self.tables.may_have_due_rows(routes)).await
     }
 
     async fn check_setup(&self) -> Answer<()> {
@@ -384,12 +382,12 @@ impl<D: Database> OutboxStore for FaultyStore<D> {
         self.tables.has_archive()
     }
 
-    async fn correct_due_times(&self, now: Now) -> Answer<u64> {
-        self.tables.correct_due_times(now).await
+    async fn correct_due_times(&self) -> Answer<u64> {
+        self.tables.correct_due_times().await
     }
 
-    async fn age_of(&self, id: RowId, now: Now) -> Answer<Option<Duration>> {
-        self.tables.age_of(id, now).await
+    async fn age_of(&self, id: RowId) -> Answer<Option<Duration>> {
+        self.tables.age_of(id).await
     }
 
     async fn schedule_cursors(&self) -> Answer<ScheduleCursors> {

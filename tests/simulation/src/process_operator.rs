@@ -3,7 +3,7 @@
 use crate::{
     database::Database,
     faulty_store::FaultyStore,
-    tables::{Answer, Now, Operated},
+    tables::{Answer, Operated},
 };
 use async_trait::async_trait;
 use outbox_core::{
@@ -14,13 +14,8 @@ use outbox_core::{
 /// `StartOptions` needs it for monitors, which no seed runs.
 #[async_trait]
 impl<D: Database> OutboxOperator for FaultyStore<D> {
-    async fn repair_batch(
-        &self,
-        repair: Repair<'_>,
-        ids: &[RowId],
-        now: Now,
-    ) -> Answer<Vec<Operated<RowId>>> {
-        self.tables.repair_batch(repair, ids, now).await
+    async fn repair_batch(&self, repair: Repair<'_>, ids: &[RowId]) -> Answer<Vec<Operated<RowId>>> {
+        self.tables.repair_batch(repair, ids).await
     }
 
     async fn process_again(&self, id: RowId, by: &str, reason: Option<&str>) -> Operated<RowId> {
@@ -35,16 +30,16 @@ impl<D: Database> OutboxOperator for FaultyStore<D> {
         self.tables.received_events().await
     }
 
-    async fn release_at(&self, id: RowId, now: Now) -> Operated<()> {
-        self.tables.release_at(id, now).await
+    async fn release(&self, id: RowId) -> Operated<()> {
+        self.tables.release(id).await
     }
 
-    async fn blocked_keys_at(&self, limit: u32, now: Now) -> Answer<Vec<BlockedKey>> {
-        self.tables.blocked_keys_at(limit, now).await
+    async fn blocked_keys(&self, limit: u32) -> Answer<Vec<BlockedKey>> {
+        self.tables.blocked_keys(limit).await
     }
 
-    async fn signals_at(&self, now: Now) -> Answer<Signals> {
-        self.tables.signals_at(now).await
+    async fn signals(&self) -> Answer<Signals> {
+        self.tables.signals().await
     }
 
     async fn list(&self, request: &ListRequest<'_>) -> Answer<ListPage> {

@@ -22,6 +22,7 @@ use outbox_core::{
         Origin, OutboxName, PermitRequest, Permits, Recovery, RegistryUpdate, Renewal, RenewalReport,
         RetryFailing, RetryReport, ScheduleAdvance, ScheduleCursors, States, catch_up::Step,
     },
+    testing::with_clock_at,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,7 +32,6 @@ use std::{
 
 pub(crate) type Answer<T> = Result<T, StoreError>;
 pub(crate) type Operated<T> = Result<T, OperateError>;
-pub(crate) type Now = Option<DateTime<Utc>>;
 
 pub(crate) struct Tables<D> {
     pub(crate) database: Arc<D>,
@@ -46,8 +46,15 @@ impl<D> Clone for Tables<D> {
 }
 
 impl<D: Database> Tables<D> {
-    fn now(&self) -> Now {
+    fn now(&self) -> Option<DateTime<Utc>> {
         self.database.epoch().map(|epoch| epoch + self.stage.elapsed())
+    }
+
+    async fn complete<T: Send>(&self, call: impl Future<Output = T> + Send) -> T {
+        match self.now() {
+            Some(now) => self.database.complete(with_clock_at(now, call)).await,
+            None => self.database.complete(call).await,
+        }
     }
 
     /// Saves events in one transaction, and gives them the next numbers.
@@ -75,10 +82,10 @@ fn no_schedules() -> StoreError {
     StoreError::new(StoreErrorKind::Setup, "the simulation has no recurring events")
 }
 
-/// Calls a method of the database's store.
+/// Calls a method of the database's store, at the virtual time.
 macro_rules! forward {
     ($tables:ident . $($call:tt)*) => {
-        $tables.database.complete($tables.database.store($tables.side).$($call)*).await
+        $tables.complete($tables.database.store($tables.side).$($call)*).await
     };
 }
 
@@ -89,35 +96,35 @@ impl<D: Database> OutboxStore for Tables<D> {
     }
 
     async fn claim(&self, request: &ClaimRequest<'_>) -> Answer<Claimed> {
-        forward!(self.claim(&ClaimRequest { now: self.now(), ..*request }))
+        forward!(self.claim(request))
     }
 
     async fn claim_ordered(&self, request: &ClaimRequest<'_>, recovery: Recovery) -> Answer<Claimed> {
-        forward!(self.claim_ordered(&ClaimRequest { now: self.now(), ..*request }, recovery))
+        forward!(self.claim_ordered(request, recovery))
     }
 
     async fn recover(&self, request: &ClaimRequest<'_>, recovery: Recovery) -> Answer<Claimed> {
-        forward!(self.recover(&ClaimRequest { now: self.now(), ..*request }, recovery))
+        forward!(self.recover(request, recovery))
     }
 
-    async fn mark(&self, marks: &[Mark], _: Now) -> Answer<MarkReport> {
-        forward!(self.mark(marks, self.now()))
+    async fn mark(&self, marks: &[Mark]) -> Answer<MarkReport> {
+        forward!(self.mark(marks))
     }
 
     async fn renew(&self, renewal: &Renewal<'_>) -> Answer<RenewalReport> {
-        forward!(self.renew(&Renewal { now: self.now(), ..*renewal }))
+        forward!(self.renew(renewal))
     }
 
     async fn retry_failing(&self, request: &RetryFailing<'_>) -> Answer<RetryReport> {
-        forward!(self.retry_failing(&RetryFailing { now: self.now(), ..*request }))
+        forward!(self.retry_failing(request))
     }
 
     async fn purge(&self, purge: &Purge) -> Answer<PurgeReport> {
-        forward!(self.purge(&Purge { now: self.now(), ..*purge }))
+        forward!(self.purge(purge))
     }
 
     async fn catch_up_step(&self, step: &mut Step) -> Answer<()> {
-        (step.now, step.rows) = (self.now(), self.stage.settings.batch_size);
+        step.rows = self.stage.settings.batch_size;
         self.before_step(step).await;
         let before = if step.dry_run { None } else { Some(self.rows(&[StateFilter::Any]).await) };
         forward!(self.catch_up_step(step))?;
@@ -129,24 +136,19 @@ impl<D: Database> OutboxStore for Tables<D> {
     }
 
     async fn announce(&self, announcement: &Announcement<'_>) -> Answer<()> {
-        forward!(self.announce(&Announcement { now: self.now(), ..*announcement }))
+        forward!(self.announce(announcement))
     }
 
     async fn withdraw(&self, relay: &str) -> Answer<()> {
         forward!(self.withdraw(relay))
     }
 
-    async fn control(&self, _: Now) -> Answer<Control> {
-        let mut control = forward!(self.control(self.now()))?;
-        // A real database dates a pause by its own clock, which is far behind. It would seem older than all subscriptions.
-        if let Some(now) = self.now() {
-            control.pauses.iter_mut().for_each(|pause| pause.since = now);
-        }
-        Ok(control)
+    async fn control(&self) -> Answer<Control> {
+        forward!(self.control())
     }
 
     async fn update_registry(&self, update: &RegistryUpdate<'_>) -> Answer<u64> {
-        forward!(self.update_registry(&RegistryUpdate { now: self.now(), ..*update }))
+        forward!(self.update_registry(update))
     }
 
     async fn open_queue_keys(&self, keys: &BTreeSet<String>) -> Answer<BTreeSet<String>> {
@@ -158,14 +160,11 @@ impl<D: Database> OutboxStore for Tables<D> {
     }
 
     async fn take_permits(&self, request: &PermitRequest<'_>) -> Answer<Permits> {
-        forward!(self.take_permits(&PermitRequest { now: self.now(), ..*request }))
+        forward!(self.take_permits(request))
     }
 
     async fn clock(&self) -> Answer<DateTime<Utc>> {
-        match self.now() {
-            Some(now) => Ok(now),
-            None => forward!(self.clock()),
-        }
+        forward!(self.clock())
     }
 
     async fn change_effect(&self, change: &EffectChange<'_>) -> Answer<Option<Effect>> {
@@ -177,8 +176,8 @@ impl<D: Database> OutboxStore for Tables<D> {
     }
 
     /// Panics if the answer is no, and a poll finds a row.
-    async fn may_have_due_rows(&self, routes: &[EventName], _: Now) -> Answer<bool> {
-        let may_have_rows = forward!(self.may_have_due_rows(routes, self.now()))?;
+    async fn may_have_due_rows(&self, routes: &[EventName]) -> Answer<bool> {
+        let may_have_rows = forward!(self.may_have_due_rows(routes))?;
         for routes in routes.chunks(1).filter(|_| !may_have_rows) {
             let request = ClaimRequest {
                 claimed_by: "checker",
@@ -191,7 +190,6 @@ impl<D: Database> OutboxStore for Tables<D> {
                 routes,
                 proceed: &[],
                 since: None,
-                now: None,
             };
             let mut found = self.claim(&request).await?;
             found.extend(self.claim_ordered(&request, Recovery::Alone).await?);
@@ -244,12 +242,12 @@ impl<D: Database> OutboxStore for Tables<D> {
     }
 
     /// Declined: virtual time is never set back.
-    async fn correct_due_times(&self, _: Now) -> Answer<u64> {
+    async fn correct_due_times(&self) -> Answer<u64> {
         Ok(0)
     }
 
     /// Declined: no handler has an age limit.
-    async fn age_of(&self, _: RowId, _: Now) -> Answer<Option<Duration>> {
+    async fn age_of(&self, _: RowId) -> Answer<Option<Duration>> {
         Ok(None)
     }
 
@@ -313,10 +311,8 @@ impl<D: Database> InboundStore for Tables<D> {
 /// Commands with several steps aren't forwarded as a whole, so relays work between their steps.
 #[async_trait]
 impl<D: Database> OutboxOperator for Tables<D> {
-    async fn repair_batch(&self, repair: Repair<'_>, ids: &[RowId], _: Now) -> Answer<Vec<Operated<RowId>>> {
-        // Like a saved event, a replay gets its times from the database.
-        let now = self.now().filter(|_| !matches!(repair, Repair::Replay { .. }));
-        forward!(self.repair_batch(repair, ids, now))
+    async fn repair_batch(&self, repair: Repair<'_>, ids: &[RowId]) -> Answer<Vec<Operated<RowId>>> {
+        forward!(self.repair_batch(repair, ids))
     }
 
     async fn process_again(&self, id: RowId, by: &str, reason: Option<&str>) -> Operated<RowId> {
@@ -331,20 +327,20 @@ impl<D: Database> OutboxOperator for Tables<D> {
         forward!(self.received_events())
     }
 
-    async fn release_at(&self, id: RowId, _: Now) -> Operated<()> {
-        forward!(self.release_at(id, self.now()))
+    async fn release(&self, id: RowId) -> Operated<()> {
+        forward!(self.release(id))
     }
 
-    async fn blocked_keys_at(&self, limit: u32, _: Now) -> Answer<Vec<BlockedKey>> {
-        forward!(self.blocked_keys_at(limit, self.now()))
+    async fn blocked_keys(&self, limit: u32) -> Answer<Vec<BlockedKey>> {
+        forward!(self.blocked_keys(limit))
     }
 
-    async fn signals_at(&self, _: Now) -> Answer<Signals> {
-        forward!(self.signals_at(self.now()))
+    async fn signals(&self) -> Answer<Signals> {
+        forward!(self.signals())
     }
 
     async fn list(&self, request: &ListRequest<'_>) -> Answer<ListPage> {
-        forward!(self.list(&ListRequest { now: self.now(), ..*request }))
+        forward!(self.list(request))
     }
 
     async fn show(&self, id: RowId, contents: bool) -> Operated<RowDetails> {

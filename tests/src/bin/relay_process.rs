@@ -16,6 +16,7 @@
 use outbox_core::{HandlerError, MessageContext, Relay, RelayConfig, Retention, RetryPolicy, Router, State};
 use outbox_seaorm::{HandlerPool, SeaOrmStore, StartOptions, Tx, migrate, stop_signal};
 use outbox_tests::{
+    conformance::When,
     database::{connect, count},
     events::{NoteTaken, OrderPlaced},
     interposed::{Asked, Interposed},
@@ -126,7 +127,7 @@ async fn recurring(db: &DatabaseConnection, zone: &str) -> Result<(), Box<dyn Er
             .query_one_raw(Statement::from_string(db.get_database_backend(), "SELECT seconds FROM clock"))
             .await?;
         let now = chrono::DateTime::from_timestamp(clock.ok_or("no clock")?.try_get_by_index(0)?, 0);
-        if let Err(error) = relay.pass_at(now).await {
+        if let Err(error) = relay.pass().when(now).await {
             tracing::warn!(%error, "a pass has failed");
         }
         tokio::time::sleep(Duration::from_millis(20)).await;

@@ -1,7 +1,7 @@
 use super::bank::{self, NAME, account, backfill, latest_run, options, with_balance, with_mirror};
 use outbox_core::OutboxTools;
 use outbox_seaorm::{Backfill, OutboxTransaction, RouterBuilder, append, doctor::DoctorOptions, prelude::*};
-use outbox_tests::{database::TestDatabase, for_each_database, wait::until};
+use outbox_tests::{conformance::When, database::TestDatabase, for_each_database, wait::until};
 use sea_orm::ConnectionTrait;
 
 for_each_database! {
@@ -23,9 +23,8 @@ async fn a_locked_row_holds_up_no_other_and_ends_on_its_newest_state(database: &
     until("the other rows have their events", async || latest_run(db).await.rows >= 698).await;
     assert_eq!(latest_run(db).await.rows, 698);
     let run = bank::waiting_for(db, "another transaction has locked the row").await;
-    let mut later = DoctorOptions::default();
-    later.now = Some(run.wait.unwrap().since + chrono::TimeDelta::seconds(60));
-    let findings = options().store(db).examine(&later).await.unwrap().findings;
+    let later = run.wait.unwrap().since + chrono::TimeDelta::seconds(60);
+    let findings = options().store(db).examine(&DoctorOptions::default()).when(later).await.unwrap().findings;
     assert!(findings.iter().any(|finding| finding.code.starts_with("backfill-")), "{findings:?}");
 
     // A second run isn't held up by what the first one has waited for.

@@ -2,7 +2,9 @@ use super::bank::{self, NAME, account, backfill, latest_run, options, with_mirro
 use chrono::TimeDelta;
 use outbox_core::{HealthStatus, OutboxTools};
 use outbox_seaorm::{Backfill, doctor::DoctorOptions};
-use outbox_tests::{command::outbox, database::TestDatabase, for_each_database, wait::until};
+use outbox_tests::{
+    command::outbox, conformance::When, database::TestDatabase, for_each_database, wait::until,
+};
 use sea_orm::ConnectionTrait;
 
 for_each_database! {
@@ -13,9 +15,9 @@ for_each_database! {
 }
 
 async fn findings(database: &TestDatabase, after: TimeDelta) -> Vec<&'static str> {
-    let mut later = DoctorOptions::default();
-    later.now = Some(latest_run(&database.db).await.updated_at + after);
-    let findings = options().store(&database.db).examine(&later).await.unwrap().findings;
+    let later = latest_run(&database.db).await.updated_at + after;
+    let findings =
+        options().store(&database.db).examine(&DoctorOptions::default()).when(later).await.unwrap().findings;
     findings.iter().map(|finding| finding.code).filter(|code| code.starts_with("backfill")).collect()
 }
 

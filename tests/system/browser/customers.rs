@@ -51,12 +51,12 @@ async fn the_events_of_one_endpoint_are_paused_replayed_skipped_and_sent_again()
     };
 
     act(&list, "Pause…", "Pause header", &format!("Header webhook-endpoint={ENDPOINT}")).await;
-    let pauses = subject.store().control(None).await.unwrap().pauses;
+    let pauses = subject.store().control().await.unwrap().pauses;
     assert_eq!(pauses[0].pause.header().unwrap().value(), ENDPOINT);
     browser.click("Resume…").await;
     browser.click("Resume header").await;
     browser.sees("relay running").await;
-    assert_eq!(subject.store().control(None).await.unwrap().pauses, []);
+    assert_eq!(subject.store().control().await.unwrap().pauses, []);
 
     act(&list, "Replay all matches", "Replay 1 event", "1 event replayed").await;
     act(

@@ -145,7 +145,6 @@ async fn claim(store: &SeaOrmStore) -> (LeaseToken, Vec<ClaimedRow>) {
         routes: &routes,
         proceed: &[],
         since: None,
-        now: None,
     };
     let recovery = Recovery::Beside { slots: 100, single: true };
     (request.token, store.claim_ordered(&request, recovery).await.unwrap().rows)
@@ -162,7 +161,7 @@ async fn handle(store: &SeaOrmStore, mut transition: impl FnMut(usize) -> Transi
         is_replay: row.replay > 0,
     };
     let marks: Vec<_> = rows.iter().enumerate().map(mark).collect();
-    store.mark(&marks, None).await.unwrap();
+    store.mark(&marks).await.unwrap();
 }
 
 fn failure(class: ErrorClass, error: &str) -> AttemptOutcome {
@@ -203,7 +202,6 @@ async fn announce(store: &SeaOrmStore, relay: &str) {
         proceed: &[],
         lasts,
         is_new: true,
-        now: None,
     };
     store.announce(&announcement).await.unwrap();
 }

@@ -67,7 +67,7 @@ async fn a_consumer_does_not_start_on_the_tables_of_its_own_service() {
     let (broker, store) = (MemoryBroker::default(), MemoryStore::default());
     let router = || Router::builder().on("tests.ignore", ignore).build().unwrap();
     let relay = Running::start(Relay::new(store.clone(), router()).with_config(fast()));
-    until("the relay runs", || async { !store.control(None).await.unwrap().relays.is_empty() }).await;
+    until("the relay runs", || async { !store.control().await.unwrap().relays.is_empty() }).await;
     let other = Router::builder().on("tests.other", ignore).build().unwrap();
     // Without a program, it would register nothing anyway.
     let config = outbox_core::RelayConfig { program: "shop".to_owned(), ..fast() };
@@ -76,7 +76,7 @@ async fn a_consumer_does_not_start_on_the_tables_of_its_own_service() {
     let run = timeout(TIMEOUT, consumer.run(std::future::pending())).await.expect("it doesn't start");
     let error = run.unwrap_err().to_string();
     assert!(error.contains("on the same tables") && error.contains("in_"), "{error}");
-    let control = store.control(None).await.unwrap();
+    let control = store.control().await.unwrap();
     assert_eq!(
         (control.relays.len(), control.handler("tests.other").is_ok()),
         (1, false),
@@ -99,7 +99,7 @@ async fn a_relay_that_starts_together_with_a_consumer_on_its_tables_is_refused_t
     let (run, consumer) = tokio::join!(timeout(TIMEOUT, relay.run(std::future::pending())), consumer);
     let error = run.expect("it doesn't start").unwrap_err().to_string();
     assert!(error.contains("on the same tables"), "{error}");
-    assert_eq!(store.control(None).await.unwrap().relays.len(), 1);
+    assert_eq!(store.control().await.unwrap().relays.len(), 1);
     consumer.stop().await;
 }
 
@@ -195,7 +195,7 @@ async fn an_old_instance_keeps_events_that_only_a_new_one_handles() {
     // The new instance has announced its handlers, and receives nothing itself.
     let nothing = MemoryBroker::default().subscribe("mail", "orders");
     let new = Running::consume(Consumer::new(nothing, store.clone(), new));
-    until("both run", || async { store.control(None).await.unwrap().relays.len() == 2 }).await;
+    until("both run", || async { store.control().await.unwrap().relays.len() == 2 }).await;
     let shipped = send(&broker, "orders.order-shipped.v1", "a").await;
     until("the event is stored", || async { row_status(&store, shipped).is_some() }).await;
     old.stop().await;

@@ -122,7 +122,7 @@ async fn all_events_are_copied_until_a_relay_has_run_on_the_tables() {
 async fn events_without_a_handler_are_copied_on_request() {
     let copies = MemoryStore::default();
     let handling = handling_orders(&copies);
-    until("it runs", || async { !copies.control(None).await.unwrap().relays.is_empty() }).await;
+    until("it runs", || async { !copies.control().await.unwrap().relays.is_empty() }).await;
     let (outbox, publishing) = publishing(LocalPublisher::new(copies.clone()).keep_unhandled());
     until_dispatched(&outbox).await;
     assert_eq!(names(&copies), BOTH);

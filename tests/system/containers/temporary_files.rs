@@ -126,7 +126,7 @@ async fn errors_on_the_pool_of_the_application_name_the_remedy() {
         let routes = [route::<NoteTaken>()];
         for error in [
             SeaOrmStore::new(db.clone())
-                .claim(&ClaimRequest { routes: &routes, ..request(200, None) })
+                .claim(&ClaimRequest { routes: &routes, ..request(200) })
                 .await
                 .unwrap_err()
                 .to_string(),

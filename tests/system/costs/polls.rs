@@ -26,8 +26,8 @@ pub(super) async fn measure(database: &TestDatabase, table: &mut Table) {
     let store = checked(&db).await;
     let queue = [EventName::stored(queue_name("mail.send", "orders.order-placed"), 1)];
     for (row, request) in [
-        ("statements of an idle poll", request(100, None)),
-        ("the same for deliveries", ClaimRequest { routes: &queue, ..request(100, None) }),
+        ("statements of an idle poll", request(100)),
+        ("the same for deliveries", ClaimRequest { routes: &queue, ..request(100) }),
     ] {
         poll(&store, request).await;
         db.ping().await.unwrap();
@@ -86,7 +86,7 @@ async fn record_reads(database: &TestDatabase, table: &mut Table) {
         let reads = reads_of(database, POLLS, async |store, round| {
             let events = [placed(1), placed(2).with_ordering_key(&format!("due-{round}"))];
             append(store.connection(), &events[..due]).await;
-            assert_eq!(poll(store, request(100, None)).await, due);
+            assert_eq!(poll(store, request(100)).await, due);
         });
         table.record(row, reads.await);
     }
@@ -94,7 +94,7 @@ async fn record_reads(database: &TestDatabase, table: &mut Table) {
 
 async fn check(store: &SeaOrmStore) -> bool {
     let names = ["orders.order-placed".to_owned(), queue_name("mail.send", "orders.order-placed")];
-    store.may_have_due_rows(&names.map(|name| EventName::stored(name, 1)), None).await.unwrap()
+    store.may_have_due_rows(&names.map(|name| EventName::stored(name, 1))).await.unwrap()
 }
 
 /// Sends the three requests of a poll, and returns the number of claimed rows after dispatching them.

@@ -53,7 +53,7 @@ async fn add_old_rows(database: &TestDatabase, rows: i32, state: &str) {
 }
 
 fn purge() -> Purge {
-    Purge { target: PurgeTarget::Dispatched, older_than: Duration::from_hours(1), limit: 100, now: None }
+    Purge { target: PurgeTarget::Dispatched, older_than: Duration::from_hours(1), limit: 100 }
 }
 
 async fn an_erasure_scans_once_and_not_at_all_with_the_suggested_index(database: &TestDatabase) {
@@ -132,7 +132,7 @@ async fn the_signals_read_few_rows_behind_a_claimed_one(database: &TestDatabase)
             let store = checked(db).await;
             if reads.is_empty() {
                 append(db, &of_key("busy", 1)).await;
-                assert_eq!(store.claim_ordered(&request(1, None), BESIDE).await.unwrap().rows.len(), 1);
+                assert_eq!(store.claim_ordered(&request(1), BESIDE).await.unwrap().rows.len(), 1);
             }
             db.execute_unprepared("DELETE FROM outbox WHERE ordering_key LIKE '%free'").await.unwrap();
             append(db, &of_key("busy", rows)).await;
@@ -162,7 +162,6 @@ async fn a_catch_up_passes_over_old_rows_and_too_many_are_refused_early(database
         proceed: &[],
         lasts: Duration::from_hours(1),
         is_new: true,
-        now: None,
     };
     alone(database, async |db| checked(db).await.announce(&announcement).await.unwrap()).await;
     let mut request = CatchUp::new("broker.orders", Utc::now() - TimeDelta::hours(1));
@@ -218,7 +217,7 @@ async fn a_check_looks_up_only_the_events_that_wait(database: &TestDatabase) {
     let mut counts = alone(database, async |db| {
         let store = checked(db).await;
         let before = lookups(db).await;
-        assert!(!store.may_have_due_rows(&routes, None).await.unwrap());
+        assert!(!store.may_have_due_rows(&routes).await.unwrap());
         (before, lookups(db).await)
     })
     .await;

@@ -116,8 +116,7 @@ impl Call {
             Self::Start => store.check().await.and(store.check_setup().await)?,
             Self::Deliver => deliver(&store).await?,
             Self::Maintain => {
-                let purge =
-                    Purge { target: PurgeTarget::Keys, older_than: Duration::ZERO, limit: 9, now: None };
+                let purge = Purge { target: PurgeTarget::Keys, older_than: Duration::ZERO, limit: 9 };
                 store.purge(&purge).await?;
                 Inbox::new().purge(db, Duration::ZERO).await?;
             }
@@ -146,14 +145,14 @@ impl Call {
 }
 
 async fn deliver(store: &SeaOrmStore) -> Result<(), Box<dyn Error>> {
-    let request = request(9, None);
+    let request = request(9);
     let (token, lease) = (request.token, request.lease);
     let mut claimed = store.claim(&request).await?;
     claimed.extend(store.claim_ordered(&request, Recovery::Beside { slots: 9, single: true }).await?);
     let rows: Vec<_> = claimed.rows.iter().map(|row| (row.id, token)).collect();
-    store.renew(&Renewal { rows: &rows, lease, now: None }).await?;
+    store.renew(&Renewal { rows: &rows, lease }).await?;
     let mark =
         |(id, _): &(RowId, _)| Mark { id: *id, token, transition: Transition::Dispatched, is_replay: false };
-    store.mark(&rows.iter().map(mark).collect::<Vec<_>>(), None).await?;
+    store.mark(&rows.iter().map(mark).collect::<Vec<_>>()).await?;
     Ok(())
 }

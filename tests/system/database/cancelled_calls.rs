@@ -5,7 +5,7 @@ use outbox_core::{
 };
 use outbox_seaorm::SeaOrmStore;
 use outbox_tests::{
-    conformance::at,
+    conformance::When,
     database::{Backend, TestDatabase, connect},
     events::{OrderPlaced, placed, placed_many},
     for_each_server,
@@ -171,9 +171,9 @@ async fn a_cancelled_archive_loses_no_later_write(database: &TestDatabase) {
             }
         }),
     );
-    let purge = Purge { target: PurgeTarget::Dispatched, older_than: Duration::ZERO, limit: 9, now: at(0) };
+    let purge = Purge { target: PurgeTarget::Dispatched, older_than: Duration::ZERO, limit: 9 };
     tokio::select! {
-        purged = store.purge(&purge) => panic!("{purged:?}"),
+        purged = store.purge(&purge).at(0) => panic!("{purged:?}"),
         () = pool.until_stalled() => {}
     }
     pool.until_cancelled().await;

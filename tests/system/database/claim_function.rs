@@ -39,11 +39,11 @@ async fn an_ordered_claim_is_one_request_on_postgres() {
     let wire = Wire::before(&database.url).await;
     let db = connect(&wire.url, 1).await;
     let subject = checked(db.clone()).await;
-    subject.store().claim_ordered(&request(1, None), BESIDE).await.unwrap();
+    subject.store().claim_ordered(&request(1), BESIDE).await.unwrap();
     for (rows, keys) in [(1, 1), (100, 1), (100, 100), (1_000, 10)] {
         let events: Vec<_> = (0..rows).map(|order| keyed(order, &format!("k{}", order % keys))).collect();
         append(&database.db, &events).await;
-        let request = request(1_000, None);
+        let request = request(1_000);
         let (requests, claimed) =
             requests_of(&wire, &db, subject.store().claim_ordered(&request, BESIDE)).await;
         let claimed = claimed.unwrap().rows;
@@ -61,7 +61,7 @@ async fn the_function_claims_the_same_rows_as_the_statements() {
     let wire = Wire::before(&database.url).await;
     let db = connect(&wire.url, 1).await;
     let (at_once, in_steps) = (checked(db.clone()).await, Sql::new(&database));
-    at_once.store().claim_ordered(&request(1, None), BESIDE).await.unwrap();
+    at_once.store().claim_ordered(&request(1), BESIDE).await.unwrap();
     let routes: Vec<_> = (0..12).map(|n| EventName::stored(format!("tests.kind-{n}"), 1)).collect();
     let mut random = fastrand::Rng::with_seed(42);
     for _ in 0..60 {
@@ -76,12 +76,8 @@ async fn the_function_claims_the_same_rows_as_the_statements() {
     }
     for _ in 0..30 {
         let (limit, max_bytes) = (random.u32(1..150), random.u64(1..15_000));
-        let request = ClaimRequest {
-            routes: &routes,
-            event_limit: random.u32(1..=limit),
-            max_bytes,
-            ..request(limit, None)
-        };
+        let request =
+            ClaimRequest { routes: &routes, event_limit: random.u32(1..=limit), max_bytes, ..request(limit) };
         let expected = in_steps.store().claim_ordered(&request, BESIDE).await.unwrap();
         mark(&in_steps, request.token, &expected.rows, &Transition::Release, None).await;
         let (requests, claimed) =
@@ -111,7 +107,7 @@ async fn the_function_claims_no_key_whose_lane_is_locked() {
     let lane = outbox_core::spi::lane(events[0].ordering_key.as_deref().unwrap());
     let holder = database.db.begin().await.unwrap();
     execute(&holder, &format!("SELECT lane FROM outbox_lanes WHERE lane = {lane} FOR UPDATE")).await;
-    let claimed = subject.store().claim_ordered(&request(10, None), BESIDE).await.unwrap().rows;
+    let claimed = subject.store().claim_ordered(&request(10), BESIDE).await.unwrap().rows;
     assert_eq!(claimed.iter().map(|row| row.id).collect::<Vec<_>>(), [ids[1]]);
     holder.rollback().await.unwrap();
     database.drop().await;
@@ -125,7 +121,7 @@ async fn ordered_events_are_claimed_without_the_function_too() {
     execute(&database.db, "DROP FUNCTION outbox_claim").await;
     for key in ["a", "b"] {
         subject.append(&[keyed(1, key)]).await;
-        assert_eq!(subject.store().claim_ordered(&request(10, None), BESIDE).await.unwrap().rows.len(), 1);
+        assert_eq!(subject.store().claim_ordered(&request(10), BESIDE).await.unwrap().rows.len(), 1);
     }
     database.drop().await;
 }
@@ -177,7 +173,7 @@ async fn the_function_passes_the_turn_to_the_next_row() {
     let without_turn = format!("UPDATE outbox SET turn_at = now() + interval '1 day' WHERE id > {}", ids[0]);
     execute(&database.db, &without_turn).await;
     for id in ids {
-        let request = request(1, None);
+        let request = request(1);
         let claimed = subject.store().claim_ordered(&request, BESIDE).await.unwrap().rows;
         assert_eq!(claimed.iter().map(|row| row.id).collect::<Vec<_>>(), [id]);
         mark(&subject, request.token, &claimed, &Transition::Dispatched, None).await;
@@ -200,7 +196,7 @@ async fn the_server_ends_the_function_of_a_relay_that_reads_no_more() {
     append(&database.db, &(0..30).map(large).collect::<Vec<_>>()).await;
     let holder = database.db.begin().await.unwrap();
     execute(&holder, "LOCK TABLE outbox_control").await;
-    let request = request(30, None);
+    let request = request(30);
     tokio::select! {
         claimed = vanishing.store().claim_ordered(&request, BESIDE) => panic!("{:?}", claimed.err()),
         () = until("the function waits", async || database.waiting_sessions().await == 1) => wire.silence(),
@@ -224,7 +220,7 @@ async fn the_function_claims_no_row_behind_a_dead_letter_or_of_another_relay() {
         execute(&database.db, "DELETE FROM outbox").await;
         let ids = subject.append(&[keyed(1, "a"), keyed(2, "a"), keyed(3, "a")]).await;
         execute(&database.db, &format!("UPDATE outbox SET {change} WHERE id = {}", ids[row])).await;
-        let claimed = subject.store().claim_ordered(&request(10, None), BESIDE).await.unwrap().rows;
+        let claimed = subject.store().claim_ordered(&request(10), BESIDE).await.unwrap().rows;
         assert_eq!(claimed.iter().map(|row| row.id).collect::<Vec<_>>(), ids[..expected], "{change}");
     }
     database.drop().await;
@@ -256,7 +252,7 @@ async fn no_keys_are_claimed_for_a_while_after_the_lanes_were_locked() {
     let database = TestDatabase::ready(Backend::Postgres, "claim_function::lanes_pause").await;
     append(&database.db, &[keyed(0, "a")]).await;
     let store = SeaOrmStore::new(database.db.clone());
-    let claim = async || store.claim_ordered(&request(10, None), BESIDE).await.unwrap().rows.len();
+    let claim = async || store.claim_ordered(&request(10), BESIDE).await.unwrap().rows.len();
     let holder = database.db.begin().await.unwrap();
     execute(&holder, "LOCK TABLE outbox_lanes IN EXCLUSIVE MODE").await;
     let began = Instant::now();

@@ -56,7 +56,7 @@ async fn a_probe_moves_few_deliveries_out_of_the_queue(database: &TestDatabase) 
         &format!("UPDATE outbox_deliveries SET available_at = {later}, turn_at = {later} WHERE id = 1"),
     )
     .await;
-    let probe = ClaimRequest { routes: &[EventName::new("@mail.send:a.b", 1)], ..request(1, None) };
+    let probe = ClaimRequest { routes: &[EventName::new("@mail.send:a.b", 1)], ..request(1) };
     assert_eq!(subject.store().claim_ordered(&probe, BESIDE).await.unwrap().rows, []);
     let moved = database.count("outbox_deliveries WHERE turn_at > available_at").await;
     assert!((2_000..=2_002).contains(&moved), "{moved}");

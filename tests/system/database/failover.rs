@@ -7,6 +7,7 @@ use outbox_seaorm::{
     migrate,
 };
 use outbox_tests::{
+    conformance::When,
     database::{connect, count},
     entities::{Order, create_tables},
     events::{OrderPlaced, placed},
@@ -148,7 +149,7 @@ async fn fencing_tokens_grow_through_a_crash_of_postgres() {
     let relay = Relay::new(SeaOrmStore::new(db), Router::builder().on("tests.hang", hang).build().unwrap());
     for (hours, expected) in [(1, 1), (2, 2)] {
         tokio::select! {
-            ended = relay.pass_at(Some(Utc::now() + TimeDelta::hours(hours))) => panic!("{ended:?}"),
+            ended = relay.pass().when(Utc::now() + TimeDelta::hours(hours)) => panic!("{ended:?}"),
             token = seen.recv() => assert_eq!(token, Some(expected)),
         }
         server.stop();

@@ -9,7 +9,7 @@ use outbox_core::{
 };
 use outbox_seaorm::{Outbox, ScheduleChange, SeaOrmStore};
 use outbox_tests::{
-    conformance::{BESIDE, LEASE, at, claim, mark, recover, request},
+    conformance::{BESIDE, LEASE, When, at, claim, mark, recover, request},
     database::{SESSIONS, TestDatabase, connect},
     events::{OrderPlaced, placed, placed_many},
     for_each_database,
@@ -108,12 +108,12 @@ async fn claims_add_no_lock_to_an_open_save(database: &TestDatabase) {
         let (token, claimed) = open.ignored_by("a claim", claim(&subject, 2 * rows, at(0))).await;
         assert_eq!(claimed.len(), rows as usize);
         let leases: Vec<_> = claimed.iter().map(|row| (row.id, token)).collect();
-        let renewal = Renewal { rows: &leases, lease: LEASE, now: at(0) };
-        assert_eq!(open.ignored_by("a renewal", store.renew(&renewal)).await.unwrap().skipped, []);
+        let renewal = Renewal { rows: &leases, lease: LEASE };
+        assert_eq!(open.ignored_by("a renewal", store.renew(&renewal).at(0)).await.unwrap().skipped, []);
         let (_, recovered) = open.ignored_by("a recovery", recover(&subject, BESIDE, 999)).await;
         assert_ne!(recovered.rows, []);
-        let ordered = request(rows, at(0));
-        let ordered = open.ignored_by("an ordered claim", store.claim_ordered(&ordered, BESIDE)).await;
+        let ordered = request(rows);
+        let ordered = open.ignored_by("an ordered claim", store.claim_ordered(&ordered, BESIDE).at(0)).await;
         assert_ne!(ordered.unwrap().rows, []);
         open.tx.rollback().await.unwrap();
         execute(&database.db, "DELETE FROM outbox").await;
@@ -125,11 +125,14 @@ async fn claims_add_no_lock_to_an_open_save(database: &TestDatabase) {
     let outcome = AttemptOutcome::new(<_>::default(), vec![failed]);
     mark(&subject, token, &rows, &Transition::Retry { delay: LEASE, outcome }, None).await;
     let open = OpenSave::begin(database).await;
-    let events: &[EventName] = request(1, None).routes;
+    let events: &[EventName] = request(1).routes;
     let now = Some(chrono::Utc::now() - LEASE);
     let retry =
-        RetryFailing { handler: "a.b", events, failing_for: LEASE, longest_delay: 9 * LEASE, limit: 9, now };
-    assert_eq!(open.ignored_by("an early retry", store.retry_failing(&retry)).await.unwrap().rows, 1);
+        RetryFailing { handler: "a.b", events, failing_for: LEASE, longest_delay: 9 * LEASE, limit: 9 };
+    assert_eq!(
+        open.ignored_by("an early retry", store.retry_failing(&retry).when(now)).await.unwrap().rows,
+        1
+    );
 }
 
 async fn purges_add_no_lock_to_an_open_save(database: &TestDatabase) {
@@ -142,8 +145,8 @@ async fn purges_add_no_lock_to_an_open_save(database: &TestDatabase) {
     assert_eq!(Relay::new(subject.store().clone(), router).pass().await.unwrap().dispatched, 20);
     let open = OpenSave::begin(database).await;
     for target in [PurgeTarget::Dispatched, PurgeTarget::Resolved, PurgeTarget::Keys] {
-        let purge = Purge { target, older_than: Duration::ZERO, limit: 99, now: at(0) };
-        let purged = open.ignored_by(&format!("{target:?}"), subject.store().purge(&purge)).await;
+        let purge = Purge { target, older_than: Duration::ZERO, limit: 99 };
+        let purged = open.ignored_by(&format!("{target:?}"), subject.store().purge(&purge).at(0)).await;
         assert_eq!(purged.unwrap().rows, 20, "{target:?}");
     }
 }

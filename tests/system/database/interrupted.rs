@@ -6,6 +6,7 @@ use super::{
 use chrono::{TimeDelta, Utc};
 use outbox_seaorm::{Outbox, OutboxTransaction, migration::exclusively};
 use outbox_tests::{
+    conformance::When,
     database::{Backend, TestDatabase, connect},
     entities::Order,
     for_each_database, for_each_server,
@@ -232,7 +233,7 @@ async fn a_handler_commits_once_wherever_the_connection_breaks(database: &TestDa
         breaking.pass().await.unwrap();
         let has_cut = wire.has_cut();
         assert_usable(database, &db, &order.to_string()).await;
-        healthy.pass_at(Some(Utc::now() + TimeDelta::hours(1))).await.unwrap();
+        healthy.pass().when(Utc::now() + TimeDelta::hours(1)).await.unwrap();
         let expected: Vec<_> = (0..=order).map(|order| order.to_string()).collect();
         assert_eq!(booked(&database.db).await, expected, "{requests} {moment:?}");
         assert_eq!(database.count("outbox WHERE status <> 'dispatched'").await, 0, "{requests} {moment:?}");

@@ -9,7 +9,7 @@ use outbox_core::{
 };
 use outbox_seaorm::{Outbox, SeaOrmStore};
 use outbox_tests::{
-    conformance::{at, claim, mark},
+    conformance::{When, at, claim, mark},
     database::{Backend, TestDatabase, connect},
     events::{OrderPlaced, placed, placed_many},
     for_each_server,
@@ -73,13 +73,12 @@ async fn an_open_save_holds_up_no_mark_and_no_purge(database: &TestDatabase) {
             let report = timeout(TIMEOUT, report).await.unwrap();
             assert_eq!(report.marked, u64::from(rows), "{transition:?}");
         }
-        let purge =
-            Purge { target: PurgeTarget::Dispatched, older_than: Duration::ZERO, limit: rows, now: at(9) };
-        assert_eq!(subject.store().purge(&purge).await.unwrap().rows, u64::from(rows));
+        let purge = Purge { target: PurgeTarget::Dispatched, older_than: Duration::ZERO, limit: rows };
+        assert_eq!(subject.store().purge(&purge).at(9).await.unwrap().rows, u64::from(rows));
     }
     append(&database.db, &mixed(0..20)).await;
-    let purge = Purge { target: PurgeTarget::Keys, older_than: Duration::ZERO, limit: 99, now: at(9) };
-    assert_eq!(subject.store().purge(&purge).await.unwrap().rows, 10);
+    let purge = Purge { target: PurgeTarget::Keys, older_than: Duration::ZERO, limit: 99 };
+    assert_eq!(subject.store().purge(&purge).at(9).await.unwrap().rows, 10);
     open.rollback().await.unwrap();
 }
 
@@ -95,7 +94,7 @@ async fn a_locked_row_holds_up_only_the_marks_behind_it(database: &TestDatabase)
     }
     marks[4].transition = Transition::Release;
     let holder = lock(database, ids[1]).await;
-    let error = subject.store().mark(&marks, at(0)).await.unwrap_err();
+    let error = subject.store().mark(&marks).at(0).await.unwrap_err();
     let held_up = error.source().unwrap().downcast_ref::<MarksHeldUp>();
     assert_eq!(held_up, Some(&MarksHeldUp { rows: [ids[1], ids[2]].into(), lost: 0 }));
     let waiting = texts(&database.db, "id", "FROM outbox WHERE status = 'claimed' ORDER BY id").await;

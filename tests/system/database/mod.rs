@@ -79,7 +79,7 @@ use outbox_seaorm::{
     doctor::{DoctorOptions, Finding, examine},
 };
 use outbox_tests::{
-    conformance::request,
+    conformance::{When, request},
     database::count,
     events::{OrderPlaced, placed},
     running::fast,
@@ -148,8 +148,9 @@ async fn claim_ordered(
     limit: u32,
     now: Option<DateTime<Utc>>,
 ) -> (LeaseToken, Vec<ClaimedRow>) {
-    let request = request(limit, now);
-    let claimed = subject.store().claim_ordered(&request, Recovery::Beside { slots: 9, single: true }).await;
+    let request = request(limit);
+    let claimed =
+        subject.store().claim_ordered(&request, Recovery::Beside { slots: 9, single: true }).when(now).await;
     (request.token, claimed.unwrap().rows)
 }
 

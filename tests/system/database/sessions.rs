@@ -2,6 +2,7 @@ use super::{booked, booking, execute, mixed, until_unfinished};
 use outbox_core::{HandlerError, OutboxStore, Relay, RelayConfig, RetryPolicy, Router};
 use outbox_seaorm::{HandlerPool, OutboxTransaction, SeaOrmStore, Tx};
 use outbox_tests::{
+    conformance::When,
     database::{Backend, TestDatabase, connect},
     events::{OrderPlaced, placed},
     for_each_database, for_each_server,
@@ -53,10 +54,7 @@ async fn the_server_ends_the_statement_of_a_handler_that_has_run_out_of_time(dat
         Relay::new(SeaOrmStore::new(pool.clone()), router.build().unwrap()).with_config(short_limit());
     append(&database.db, &[placed(1), placed(2)]).await;
     for _ in 0..4 {
-        assert_eq!(
-            relay.pass_at(Some(chrono::Utc::now() + Duration::from_hours(1))).await.unwrap().retried,
-            2
-        );
+        assert_eq!(relay.pass().when(chrono::Utc::now() + Duration::from_hours(1)).await.unwrap().retried, 2);
         // MySQL itself would end the wait after 50 seconds.
         let ended = until("no session waits", async || database.waiting_sessions().await == 0);
         tokio::time::timeout(Duration::from_secs(40), ended).await.unwrap();
@@ -111,7 +109,7 @@ async fn a_spare_pool_whose_statements_have_just_begun_to_wait_is_kept(database:
     let mut reads = JoinSet::new();
     for _ in 0..4 {
         for store in std::iter::repeat_n(store.clone(), 3) {
-            reads.spawn(async move { store.control(None).await });
+            reads.spawn(async move { store.control().await });
         }
         while reads.len() > 2 {
             let Ok(ended) = tokio::time::timeout(Duration::from_secs(20), reads.join_next()).await else {

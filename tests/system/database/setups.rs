@@ -11,7 +11,7 @@ use outbox_core::{
 };
 use outbox_seaorm::{Outbox, SeaOrmStore, entity, migrate};
 use outbox_tests::{
-    conformance::{at, mark},
+    conformance::{When, at, mark},
     database::{Backend, TestDatabase, connect, count},
     events::{OrderPlaced, placed},
     for_each_database, for_each_server,
@@ -46,7 +46,7 @@ async fn keys_that_differ_in_spaces_at_their_end_are_independent(database: &Test
     let spaced = subject.append(&[keyed(3, "ann "), keyed(4, "ann  "), keyed(5, "ann ")]).await;
     let (token, rows) = claim_ordered(&subject, 20, at(1)).await;
     assert_eq!(rows.iter().map(|row| row.id).collect::<Vec<_>>(), spaced);
-    let blocked = subject.store().blocked_keys_at(9, at(1)).await.unwrap();
+    let blocked = subject.store().blocked_keys(9).at(1).await.unwrap();
     let blocked: Vec<_> = blocked.iter().map(|key| (&*key.key, key.head, key.followers)).collect();
     assert_eq!(blocked, [("=ann", first, 1)]);
     mark(&subject, token, &rows, &Transition::Dispatched, at(1)).await;

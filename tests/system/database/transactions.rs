@@ -5,7 +5,7 @@ use outbox_core::{
 };
 use outbox_seaorm::SeaOrmStore;
 use outbox_tests::{
-    conformance::{LEASE, at, claim, mark},
+    conformance::{LEASE, When, at, claim, mark},
     database::{TestDatabase, connect, count},
     events::{OrderPlaced, placed, placed_many},
     for_each_database,
@@ -50,7 +50,7 @@ async fn an_open_claim_blocks_no_save(database: &TestDatabase) {
         execute(&saver, sql).await;
     }
     let subject = Sql::new(database);
-    let claiming = tokio::spawn(async move { claim(&subject, 9, at(0)).await.1.len() });
+    let claiming = tokio::spawn(async move { claim(&subject, 9, None).await.1.len() });
     let stalled = "information_schema.processlist WHERE db = DATABASE() AND state = 'User lock'";
     until("the claim has locked its rows", async || database.count(stalled).await == 1).await;
     append(&saver, &[placed(4)]).await;
@@ -113,7 +113,8 @@ async fn a_lease_that_is_lost_during_a_mark_leaves_no_history(database: &TestDat
         loop {
             match subject
                 .store()
-                .mark(&[Mark { id, token, transition: failure(), is_replay: false }], at(0))
+                .mark(&[Mark { id, token, transition: failure(), is_replay: false }])
+                .at(0)
                 .await
             {
                 Err(error) if error.is_transient() => {}
@@ -139,7 +140,7 @@ async fn a_claim_and_a_renewal_change_no_indexed_column(database: &TestDatabase)
     let before = values().await;
     assert!(before.contains(&"finished_at=null".to_owned()), "{before:?}");
     let (token, rows) = claim(&subject, 1, at(0)).await;
-    let renewal = Renewal { rows: &[(rows[0].id, token)], lease: LEASE, now: at(9) };
-    assert_eq!(subject.store().renew(&renewal).await.unwrap().lost, []);
+    let renewal = Renewal { rows: &[(rows[0].id, token)], lease: LEASE };
+    assert_eq!(subject.store().renew(&renewal).at(9).await.unwrap().lost, []);
     assert_eq!(values().await, before);
 }

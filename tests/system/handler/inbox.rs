@@ -1,6 +1,7 @@
 use outbox_core::MessageId;
 use outbox_seaorm::{Inbox, Once, OutboxTransaction, SaveError, TableNames, inbox::InboxError};
 use outbox_tests::{
+    conformance::When,
     database::{Backend, SESSIONS, TestDatabase, begin_immediate},
     entities::{Order, notes},
     for_each_database,
@@ -294,7 +295,7 @@ async fn a_missing_inbox_table_is_reported_with_instructions(database: &TestData
 /// Deletes the records that will be older than a day after a number of days, in batches of two.
 async fn purge_after(days: i64, inbox: Inbox, db: &DatabaseConnection) -> u64 {
     let now = Some(chrono::Utc::now() + chrono::TimeDelta::days(days));
-    inbox.purge_at(db, Duration::from_hours(24), 2, now).await.unwrap()
+    inbox.purge_in_batches(db, Duration::from_hours(24), 2).when(now).await.unwrap()
 }
 
 async fn the_inbox_purge_deletes_old_records_in_batches(database: &TestDatabase) {

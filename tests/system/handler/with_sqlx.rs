@@ -3,7 +3,8 @@ use outbox_core::{
 };
 use outbox_seaorm::{Inbox, Once, SeaOrmStore, sqlx_tx};
 use outbox_tests::{
-    database::TestDatabase, events::NoteTaken, for_each_database, subject::append, wait::until,
+    conformance::When, database::TestDatabase, events::NoteTaken, for_each_database, subject::append,
+    wait::until,
 };
 use sea_orm::{
     ConnectionTrait, DatabaseConnection, DbBackend,
@@ -131,7 +132,10 @@ async fn a_record_lasts_until_it_is_purged(database: &TestDatabase) {
     assert_eq!(record(db, id).await, Once::Done(()));
     assert_eq!(Inbox::new().purge(db, day).await.unwrap(), 0);
     assert_eq!(record(db, id).await, Once::Duplicate);
-    assert_eq!(Inbox::new().purge_at(db, day, 10, Some(chrono::Utc::now() + 2 * day)).await.unwrap(), 1);
+    assert_eq!(
+        Inbox::new().purge_in_batches(db, day, 10).when(chrono::Utc::now() + 2 * day).await.unwrap(),
+        1
+    );
     assert_eq!(record(db, id).await, Once::Done(()));
 }
 

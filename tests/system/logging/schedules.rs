@@ -1,5 +1,6 @@
 use outbox_core::{Relay, Router, RouterBuilder, testing::MemoryStore};
 use outbox_tests::{
+    conformance::When,
     log::Log,
     running::Running,
     schedules::{NAME, SampleDue, time},
@@ -51,7 +52,7 @@ async fn the_occurrences_that_downtime_has_skipped_are_counted() {
     let relay = relay(&MemoryStore::default(), schedule("0 * * * *"));
     // 10:00 was stored, and 14:00 runs in its place.
     for at in ["01 09:50", "01 14:05", "01 14:05", "01 15:00"] {
-        relay.pass_at(Some(time(at))).await.unwrap();
+        relay.pass().when(time(at)).await.unwrap();
     }
     let lines = lines_with(&log, "were skipped");
     assert!(lines.len() == 1 && lines[0].contains("skipped=3"), "{lines:?}");

@@ -6,6 +6,7 @@ use outbox_core::{
 use outbox_seaorm::SeaOrmStore;
 use outbox_tests::{
     command::{command, outbox},
+    conformance::When,
     database::{TestDatabase, unique_name},
     events::{OrderPlaced, placed, placed_many},
     for_each_database,
@@ -22,13 +23,12 @@ use std::{
     time::Duration,
 };
 
+fn later() -> chrono::DateTime<chrono::Utc> {
+    chrono::Utc::now() + Duration::from_hours(1)
+}
+
 fn everything(target: PurgeTarget) -> Purge {
-    Purge {
-        target,
-        older_than: Duration::ZERO,
-        limit: 1_000,
-        now: Some(chrono::Utc::now() + Duration::from_hours(1)),
-    }
+    Purge { target, older_than: Duration::ZERO, limit: 1_000 }
 }
 
 async fn dispatched(database: &TestDatabase, count: i32) {
@@ -71,10 +71,11 @@ async fn only_rows_that_the_archive_has_are_deleted(database: &TestDatabase) {
         .clone()
         .archived_to(Archive::new(|_| async { Err("the bucket is full") }))
         .purge(&purge)
+        .when(later())
         .await
         .unwrap_err();
     assert!(error.to_string().contains("the archive has failed"), "{error}");
-    assert!(plain.purge(&purge).await.unwrap_err().to_string().contains("archived first"));
+    assert!(plain.purge(&purge).when(later()).await.unwrap_err().to_string().contains("archived first"));
     outbox(database, &["purge", "--older-than", "0s", "--yes"]).await.failed(3, "--archive FILE");
     assert_eq!(database.count("outbox").await, 3);
 
@@ -96,7 +97,10 @@ async fn only_rows_that_the_archive_has_are_deleted(database: &TestDatabase) {
         }
     }));
     assert_eq!(
-        (changing.purge(&purge).await.unwrap().rows, database.count("outbox WHERE id IN (2, 4)").await),
+        (
+            changing.purge(&purge).when(later()).await.unwrap().rows,
+            database.count("outbox WHERE id IN (2, 4)").await
+        ),
         (2, 2)
     );
     outbox(database, &["purge", "--older-than", "0s", "--without-archive", "--yes"]).await.success();
@@ -173,7 +177,7 @@ async fn resolved_deliveries_are_archived(database: &TestDatabase) {
         .await;
     running.stop().await;
     store.skip(outbox_core::RowId(-1), "ann", Some("a test")).await.unwrap();
-    assert_eq!(store.purge(&everything(PurgeTarget::Resolved)).await.unwrap().rows, 1);
+    assert_eq!(store.purge(&everything(PurgeTarget::Resolved)).when(later()).await.unwrap().rows, 1);
     let row = archived.lock().unwrap().remove(0);
     assert_eq!(
         (row.id.0, row.handler.as_deref(), &*row.event_type),

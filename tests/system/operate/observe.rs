@@ -8,7 +8,7 @@ use outbox_core::{
 };
 use outbox_seaorm::append;
 use outbox_tests::{
-    conformance::{BESIDE, at, claim, mark, recover},
+    conformance::{BESIDE, When, at, claim, mark, recover},
     database::TestDatabase,
     events::{NoteTaken, OrderPlaced, placed, placed_many},
     for_each_database,
@@ -100,7 +100,7 @@ async fn on_dead_is_called_for_rows_that_die_of_crashes(database: &TestDatabase)
     let config = RelayConfig { max_crashes: 2, ..RelayConfig::default() };
     let (relay, collected) =
         with_dead_letters(Relay::new(subject.store().clone(), refusing()).with_config(config));
-    relay.pass_at(at(0)).await.unwrap();
+    relay.pass().at(0).await.unwrap();
     let [letter] = &collected.take()[..] else { panic!("one row died") };
     assert_eq!((letter.id, letter.class), (rows[0], ErrorClass::LeaseExpired));
     assert_eq!(letter.event_name().unwrap(), "orders.order-placed.v1");

@@ -13,7 +13,7 @@ use outbox_seaorm::{
 };
 use outbox_tests::{
     command::outbox,
-    conformance::repeating,
+    conformance::{When, repeating},
     database::TestDatabase,
     events::{OrderPlaced, placed, placed_many},
     for_each_database,
@@ -88,21 +88,21 @@ async fn crashes_hide_no_uncertain_effect_and_no_event_from_an_independent_handl
     for crash in 1..=2 {
         let relay = relay(false);
         tokio::select! {
-            ended = relay.pass_at(later(crash as u64)) => unreachable!("the call hangs: {ended:?}"),
+            ended = relay.pass().when(later(crash as u64)) => unreachable!("the call hangs: {ended:?}"),
             () = until("it is called", async || calls.of("render") == crash) => {}
         }
     }
-    assert_eq!(relay(false).pass_at(later(3)).await.unwrap().dead, 1);
+    assert_eq!(relay(false).pass().when(later(3)).await.unwrap().dead, 1);
     let dead = subject.row_by_id(id).await;
     assert_eq!((dead.last_error.unwrap().0, dead.attempts), (ErrorClass::Uncertain, 2));
-    relay(true).pass_at(later(4)).await.unwrap();
+    relay(true).pass().when(later(4)).await.unwrap();
     let replayed = outbox(database, &["replay", "--all", "--yes"]).await.success();
     assert!(replayed.err.contains("1 uncertain dead letter left out"), "{replayed:?}");
-    relay(true).pass_at(later(5)).await.unwrap();
+    relay(true).pass().when(later(5)).await.unwrap();
     assert_eq!(["pay", "render", "index"].map(|handler| calls.of(handler)), [1, 2, 1]);
 
     outbox(database, &["replay", &id.to_string(), "--call-again"]).await.success();
-    relay(true).pass_at(later(6)).await.unwrap();
+    relay(true).pass().when(later(6)).await.unwrap();
     assert_eq!(["pay", "render", "index"].map(|handler| calls.of(handler)), [2, 3, 1]);
 }
 
@@ -191,7 +191,6 @@ async fn a_catch_up_that_leaves_out_an_event_names_it_and_fails(database: &TestD
         proceed: &[],
         lasts: Duration::from_hours(1),
         is_new: true,
-        now: None,
     };
     store.announce(&announcement).await.unwrap();
     for confirmed in [&["--yes"][..], &["--until", "0s"]] {
@@ -205,7 +204,7 @@ async fn interrupt(store: &impl OutboxOperator, handler: &str) {
     let future = DateTime::from_timestamp(4_000_000_000, 0).unwrap();
     store.catch_up(&repeating(handler, future), "ann", None).await.unwrap();
     let job = Job::new(handler, DateTime::UNIX_EPOCH, "ann");
-    let mut step = Step::new(job, &store.control(None).await.unwrap(), None);
+    let mut step = Step::new(job, &store.control().await.unwrap());
     step.rows = 1;
     store.catch_up_step(&mut step).await.unwrap();
 }
@@ -215,14 +214,13 @@ async fn a_catch_up_that_was_interrupted_is_reported_and_ended_by_the_next_one(d
     announce(database, "shop-1", &["ledger.book"]).await;
     let store = SeaOrmStore::new(database.db.clone());
     interrupt(&store, "ledger.book").await;
-    let mut options = DoctorOptions::default();
-    options.now = Some(chrono::Utc::now() + Duration::from_mins(2));
+    let later = chrono::Utc::now() + Duration::from_mins(2);
     let is_reported = async || {
-        let findings = doctor::examine(&store, &options).await.unwrap().findings;
+        let findings = doctor::examine(&store, &DoctorOptions::default()).when(later).await.unwrap().findings;
         findings.iter().any(|finding| finding.code == "catch-up-unfinished")
     };
     assert_eq!((deliveries(database, "ledger.book").await.len(), is_reported().await), (1, true));
-    store.catch_up(&repeating("ledger.book", options.now.unwrap()), "bob", None).await.unwrap();
+    store.catch_up(&repeating("ledger.book", later), "bob", None).await.unwrap();
     assert_eq!((deliveries(database, "ledger.book").await.len(), is_reported().await), (3, false));
 }
 
@@ -245,7 +243,7 @@ async fn a_relay_finishes_a_catch_up_whose_command_was_killed() {
     interrupt(&store, "tests.index").await;
     tokio::time::sleep(Duration::from_mins(1)).await;
     relay.stop().await;
-    assert_eq!((first.len(), store.control(None).await.unwrap().catch_ups), (3, vec![]));
+    assert_eq!((first.len(), store.control().await.unwrap().catch_ups), (3, vec![]));
     assert_eq!(*got.lock().unwrap(), first);
 }
 

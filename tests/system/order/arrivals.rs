@@ -74,7 +74,7 @@ async fn run(steps: Vec<Step>) {
                 created.extend(store.append_envelopes(&rows).unwrap().into_iter().map(|id| (id, now)));
             }
             Step::Claim { ordered, limit, retry } => {
-                let request = ClaimRequest { routes: &EVENTS, ..request(limit, None) };
+                let request = ClaimRequest { routes: &EVENTS, ..request(limit) };
                 let claimed = if ordered {
                     store.claim_ordered(&request, BESIDE).await.unwrap().rows
                 } else {
@@ -100,7 +100,7 @@ async fn run(steps: Vec<Step>) {
                     is_replay: false,
                 };
                 let marks: Vec<_> = claimed.iter().enumerate().map(mark).collect();
-                store.mark(&marks, None).await.unwrap();
+                store.mark(&marks).await.unwrap();
             }
         }
         claimable.update(&store, now);

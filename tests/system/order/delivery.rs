@@ -3,7 +3,7 @@ use outbox_core::{
 };
 use outbox_seaorm::SeaOrmStore;
 use outbox_tests::{
-    conformance::at,
+    conformance::When,
     database::{Backend, TestDatabase},
     entities::Order,
     events::{OrderNumbered, OrderPlaced},
@@ -143,13 +143,13 @@ async fn what_follows_a_failing_row_of_its_key_waits_and_other_keys_flow(databas
         [numbered(1, 1, 1), numbered(1, 2, -3), numbered(1, 3, 1), numbered(2, 1, 1), numbered(2, 2, 1)];
     subject.append(&rows).await;
     let seen = Seen::default();
-    let report = relay(database, seen.router()).pass_at(at(0)).await.unwrap();
+    let report = relay(database, seen.router()).pass().at(0).await.unwrap();
     assert_eq!((report.claimed, report.dispatched, report.retried, report.released), (5, 3, 1, 1));
     assert_eq!((seen.of(1), seen.of(2)), (vec![1], vec![1, 2]));
     let waiting = subject.row(&rows[2]).await;
     assert_eq!((waiting.status, waiting.attempts, waiting.claims), (Status::Pending, 0, 1));
-    assert_eq!(relay(database, seen.router()).pass_at(at(0)).await.unwrap().claimed, 0, "the key is blocked");
-    assert_eq!(relay(database, seen.router()).pass_at(at(9)).await.unwrap().dispatched, 2);
+    assert_eq!(relay(database, seen.router()).pass().at(0).await.unwrap().claimed, 0, "the key is blocked");
+    assert_eq!(relay(database, seen.router()).pass().at(9).await.unwrap().dispatched, 2);
     assert_eq!(seen.of(1), [1, 2, 3]);
 }
 

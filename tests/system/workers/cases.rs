@@ -99,8 +99,7 @@ impl Calls {
 const MAIL: &str = "mail.refund";
 const LEDGER: &str = "ledger.refund";
 const BOTH: &[&str] = &[MAIL, LEDGER];
-const PURGE: Purge =
-    Purge { target: PurgeTarget::Dispatched, older_than: Duration::ZERO, limit: 99, now: None };
+const PURGE: Purge = Purge { target: PurgeTarget::Dispatched, older_than: Duration::ZERO, limit: 99 };
 
 async fn start(site: &Site, options: StartOptions) -> RelayHandle {
     options.start(connection(site)).await.unwrap()
@@ -233,7 +232,7 @@ pub(super) async fn a_handler_that_runs_nowhere_delays_no_purge_and_stays_retire
     calls.until(LEDGER, 21).await;
     stop([ledger]).await;
     assert_eq!(store.unfinished(9).await.unwrap(), 0);
-    assert_eq!(store.control(None).await.unwrap().subscribed().count(), 1);
+    assert_eq!(store.control().await.unwrap().subscribed().count(), 1);
 }
 
 pub(super) async fn a_handler_that_runs_nowhere_stops_no_schedule(site: &Site) {

@@ -4,12 +4,13 @@
 
 use crate::{
     OutboxOperator, Pause, RowId, Service,
+    clock::pass_at,
     shop::{Failure, Mail},
 };
 
 pub(crate) async fn write_events(service: &Service) -> Result<(), Failure> {
     service.save("backoff/1").await?;
-    service.relay(Mail::Fail)?.pass_at(Some("2100-01-01T00:00:00Z".parse()?)).await?;
+    pass_at(&service.relay(Mail::Fail)?, "2100-01-01T00:00:00Z").await?;
     service.save("backoff/2").await?;
     service.schedule("scheduled/1", "2101-01-01T00:00:00Z").await?;
     finished(service).await?;

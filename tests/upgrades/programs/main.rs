@@ -4,6 +4,7 @@
 //! both builds have.
 
 mod backfills;
+mod clock;
 mod deliveries;
 mod history;
 mod payment;
@@ -26,6 +27,8 @@ use sea_orm::{
 use sea_orm_migration::{MigrationTrait, migrator::MigratorTraitSelf};
 use shop::{Failure, Mail, Note, Step};
 use std::time::Duration;
+
+type Store = SeaOrmStore;
 
 #[derive(Clone, Debug)]
 struct Service {

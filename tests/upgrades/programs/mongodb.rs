@@ -2,6 +2,7 @@
 //!
 //! Its handlers write each successful call to the collection `calls`.
 
+mod clock;
 mod history;
 mod payment;
 mod shop;
@@ -17,6 +18,8 @@ use outbox_mongodb::{
     sensitive,
 };
 use shop::{Failure, Mail, Note, Step};
+
+type Store = MongoStore;
 
 #[derive(Clone, Debug)]
 struct Service {

@@ -2,6 +2,7 @@
 
 use crate::{
     Service,
+    clock::pass_at,
     shop::{Failure, Mail, Note},
 };
 
@@ -12,12 +13,11 @@ pub(crate) const COMMAND: &str = "schedules-at-";
 pub(crate) async fn pass(service: &Service, command: &str) -> Result<(), Failure> {
     let (now, zone) =
         command[COMMAND.len()..].split_once(" in ").unwrap_or((&command[COMMAND.len()..], "Europe/Berlin"));
-    let now = now.parse()?;
     let relay = service.relay_with(Mail::Send, |router| {
         router.recurring("shop.nightly", "0 2 * * *", zone, |at| Note {
             label: format!("nightly/{}", at.date_naive()),
         })
     })?;
-    while relay.pass_at(Some(now)).await?.claimed > 0 {}
+    while pass_at(&relay, now).await? > 0 {}
     Ok(())
 }

@@ -95,7 +95,7 @@ struct Erasure<'a, S: ?Sized> {
 impl<S: OutboxOperator + ?Sized> Erasure<'_, S> {
     async fn scan(&mut self, last: Option<&Scanned>) -> Result<Scanned, OperateError> {
         let (since, deleted) = (self.now, std::mem::take(&mut self.deleted));
-        self.now = self.store.control(self.request.now).await?.at;
+        self.now = self.store.control().await?.at;
         let mut scanned = match last {
             Some(last) => last.read_again(self.store, self.request, &deleted, since, self.now).await?,
             None => Scanned::read(self.store, self.request, self.now).await?,
@@ -116,7 +116,7 @@ impl<S: OutboxOperator + ?Sized> Erasure<'_, S> {
     }
 
     async fn has_catch_up(&self) -> Result<bool, StoreError> {
-        Ok(!self.store.control(self.request.now).await?.catch_ups.is_empty())
+        Ok(!self.store.control().await?.catch_ups.is_empty())
     }
 
     /// Deletes what it may, and returns the last scan.

@@ -39,9 +39,6 @@ pub struct Erase<'a> {
     pub delete_without_header: bool,
     /// Whether to only report what would be deleted and what would stay. A dry run doesn't wait.
     pub dry_run: bool,
-    /// Replaces the database's clock in tests.
-    #[doc(hidden)]
-    pub now: Option<DateTime<Utc>>,
 }
 
 /// What an erasure does with a row that it selects.
@@ -73,7 +70,6 @@ impl<'a> Erase<'a> {
             delete_dead_letters: false,
             delete_without_header: false,
             dry_run: false,
-            now: None,
         }
     }
 

@@ -100,7 +100,6 @@ impl Scanned {
                 limit: ListRequest::MAX_LIMIT,
                 max_read: Some(MAX_SCAN_ROWS),
                 headers: true,
-                now: request.now,
                 ..ListRequest::new(&filter)
             };
             loop {

@@ -104,7 +104,7 @@ pub trait OutboxTools: OutboxOperator + fmt::Debug {
     ) -> Result<Vec<ExpiredLease>, StoreError> {
         let filter = stored_filter(stored, StateFilter::Expired);
         let request =
-            ListRequest { limit: ListRequest::MAX_LIMIT, now: Some(at), ..ListRequest::new(&filter) };
+            ListRequest { limit: ListRequest::MAX_LIMIT, as_of: Some(at), ..ListRequest::new(&filter) };
         let rows = self.list(&request).await?.rows.into_iter();
         let leases = rows.filter_map(|row| {
             Some(ExpiredLease { id: row.id, relay: row.claimed_by?, expired: row.lease_expires_at? })
@@ -118,7 +118,7 @@ pub trait OutboxTools: OutboxOperator + fmt::Debug {
     /// # Errors
     ///
     /// The database's error.
-    async fn stored_ahead(&self, now: Option<DateTime<Utc>>) -> Result<Vec<RowId>, StoreError>;
+    async fn stored_ahead(&self) -> Result<Vec<RowId>, StoreError>;
 
     /// Starts a run of a backfill at the first row, which replaces any earlier run. A process that has the backfill does the work.
     /// A store without backfills rejects each name.
@@ -175,7 +175,7 @@ pub trait OutboxTools: OutboxOperator + fmt::Debug {
 ///
 /// As [`OutboxTools::forget_program`].
 pub async fn forget_handlers(store: &dyn OutboxStore, program: &str) -> Result<bool, OperateError> {
-    let control = store.control(None).await?;
+    let control = store.control().await?;
     let handlers: Vec<_> = control.handlers_only_in(program).into_iter().map(str::to_owned).collect();
     if !handlers.is_empty() {
         return Err(OperateError::OwnHandlers { program: program.to_owned(), handlers });

@@ -45,7 +45,6 @@ impl<'a> ClaimSize<'a> {
             routes: self.routes,
             proceed: shared.router.proceed(),
             since: None,
-            now: shared.now,
         }
     }
 }

@@ -9,6 +9,7 @@ use super::{
     waits::{Wait, Waits, circuit_failure},
 };
 use crate::{
+    clock::circuit_time,
     origin::log,
     router::CircuitPolicy,
     row::{ClaimedRow, ErrorClass, Failure, NOT_CALLED, RowId},
@@ -49,7 +50,7 @@ pub(super) struct Breaker {
 impl Breaker {
     /// Creates a closed breaker that behaves as if a call had just succeeded.
     pub(super) fn working() -> Self {
-        Self { succeeded_at: Some(Instant::now()), ..Self::default() }
+        Self { succeeded_at: Some(circuit_time()), ..Self::default() }
     }
 
     /// Records a success, and closes the circuit. Returns whether the handler may have been down, so that its failed
@@ -58,10 +59,10 @@ impl Breaker {
         if self.circuit.take().is_some() {
             log!(info, handler = call.handler, tenant = call.tenant, "the handler works again");
         }
-        let succeeded_at = self.succeeded_at.replace(Instant::now());
+        let succeeded_at = self.succeeded_at.replace(circuit_time());
         let has_failed = !std::mem::take(&mut self.failed).is_empty();
         self.repeated_failures = 0;
-        succeeded_at.is_none_or(|earlier| has_failed && earlier.elapsed() >= OUTAGE_THRESHOLD)
+        succeeded_at.is_none_or(|earlier| has_failed && circuit_time() - earlier >= OUTAGE_THRESHOLD)
     }
 
     /// Records a failure, which can open the circuit. If the row has to wait without using an attempt, sets
@@ -146,7 +147,7 @@ impl Breaker {
         // If the handler has just worked for another event, this event is probably the reason.
         let has_just_worked = call.tenant.is_none()
             && !call.is_batch
-            && self.succeeded_at.is_some_and(|at| at.elapsed() < OUTAGE_THRESHOLD);
+            && self.succeeded_at.is_some_and(|at| circuit_time() - at < OUTAGE_THRESHOLD);
         let is_down = if failure.class == ErrorClass::Unavailable {
             !has_just_worked || failure.retry_after.is_some()
         } else {

@@ -4,6 +4,7 @@
 //! hour. When a probe succeeds, the relay makes them all due.
 
 use crate::{
+    clock::circuit_time,
     router::CircuitPolicy,
     row::{ClaimedRow, RowId},
     tuning::{MAX_CIRCUIT_WAIT, SHORT_RETRY_DELAY},
@@ -65,13 +66,13 @@ impl RetrySchedule {
     /// Whether `row` can be appended to this schedule of retries. False if the schedule is stale, or if `row` is its
     /// first row: then all its rows may have been retried early, leaving none for the circuit's next test call.
     fn accepts(&self, row: RowId) -> bool {
-        self.created_at.elapsed() < SHORT_RETRY_DELAY && row != self.first
+        circuit_time() - self.created_at < SHORT_RETRY_DELAY && row != self.first
     }
 }
 
 impl Circuit {
     pub(super) fn open(policy: CircuitPolicy) -> Self {
-        let now = Instant::now();
+        let now = circuit_time();
         let backoff = policy.base;
         let probes = ProbeCounter::default();
         Self {
@@ -97,11 +98,11 @@ impl Circuit {
     }
 
     pub(super) fn is_due(&self) -> bool {
-        self.probes() == 0 && Instant::now() >= self.due
+        self.probes() == 0 && circuit_time() >= self.due
     }
 
     pub(super) fn is_held(&self) -> bool {
-        Instant::now() < self.held_until
+        circuit_time() < self.held_until
     }
 
     /// Returns the regular probe, if the backoff has elapsed and no other probe is running.
@@ -117,26 +118,26 @@ impl Circuit {
     pub(super) fn probe_failed(&mut self, probe: &Probe) {
         if probe.is_scheduled {
             self.backoff = self.backoff.saturating_mul(2).min(self.policy.cap);
-            self.due = self.due.max(Instant::now() + earliest_probe(self.backoff));
+            self.due = self.due.max(circuit_time() + earliest_probe(self.backoff));
             self.retry_schedule = None;
         }
     }
 
     /// Suspends probes for the delay that the handler has requested, up to [`MAX_CIRCUIT_WAIT`].
     pub(super) fn hold(&mut self, requested: Duration) {
-        self.held_until = self.held_until.max(Instant::now() + requested.min(MAX_CIRCUIT_WAIT));
+        self.held_until = self.held_until.max(circuit_time() + requested.min(MAX_CIRCUIT_WAIT));
         self.due = self.due.max(self.held_until);
     }
 
     /// Returns the time until the next probe is due, or a short delay if a probe is running or overdue.
     pub(super) fn until_due(&self) -> Duration {
-        let left = self.due.saturating_duration_since(Instant::now());
+        let left = self.due.saturating_duration_since(circuit_time());
         if left.is_zero() { self.backoff.min(SHORT_RETRY_DELAY) } else { left }
     }
 
     /// Schedules the retry of a rejected row, and returns its delay.
     pub(super) fn schedule_retry(&mut self, row: &ClaimedRow) -> Duration {
-        let now = Instant::now();
+        let now = circuit_time();
         let until_due = self.until_due();
         if let Some(schedule) = self.retry_schedule.as_mut().filter(|schedule| schedule.accepts(row.id)) {
             schedule.step = schedule.step.saturating_mul(2).min(self.policy.cap);

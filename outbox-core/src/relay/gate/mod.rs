@@ -18,12 +18,14 @@ mod waits;
 
 pub(super) use retries::EarlyRetry;
 pub(super) use search::{Rank, Role};
-pub(super) use set::{Gates, OpenRoute};
+pub(crate) use set::Gates;
+pub(super) use set::OpenRoute;
 pub(super) use slots::{Slot, Slots, share};
 pub(super) use waits::not_started;
 
 use super::config::RelayConfig;
 use crate::{
+    clock::circuit_time,
     router::{CircuitPolicy, Entry, age_limit::AgeBudget},
     row::{ClaimedRow, Failure, RowId},
     store::HeaderFilter,
@@ -301,7 +303,7 @@ impl Gate {
                 }
             }
             Err(failure) => {
-                let is_quiet = |time| breaker.succeeded_at.is_none_or(|at| at.elapsed() >= time);
+                let is_quiet = |time| breaker.succeeded_at.is_none_or(|at| circuit_time() - at >= time);
                 let is_down = tenant.is_some_and(|tenant| tenants.is_down(tenant));
                 if (failure.only_this_event && is_quiet(MAX_DESTINATION_BACKOFF))
                     || (is_down && is_quiet(tenants.blocked_after()))

@@ -6,7 +6,10 @@
 //! A relay that hasn't seen the end of an outage can postpone these rows again. So the success of a row that has waited triggers
 //! another early retry: at most once a minute, or every ten minutes while a tenant is down.
 
-use crate::tuning::{COSTLY_RETRY_INTERVAL, MAX_DESTINATION_BACKOFF, MAX_POSTPONEMENT};
+use crate::{
+    clock::circuit_time,
+    tuning::{COSTLY_RETRY_INTERVAL, MAX_DESTINATION_BACKOFF, MAX_POSTPONEMENT},
+};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -40,31 +43,32 @@ impl EarlyRetries {
     /// bypasses [`COSTLY_RETRY_INTERVAL`].
     pub(super) fn resume(&mut self) {
         self.last_retry_at = None;
-        self.request(Some(Instant::now()));
+        self.request(Some(circuit_time()));
     }
 
     /// Requests that all postponed rows of the handler become due, if one such row has succeeded. This happens at most
     /// once a minute, or every ten minutes while a tenant is down. A success within that time is remembered, because no
     /// other row may be due soon.
     pub(super) fn apply_hint(&mut self, is_any_tenant_down: impl FnOnce() -> bool) {
-        let elapsed = self.hint_applied_at.map_or(Duration::MAX, |at| at.elapsed());
+        let elapsed = self.hint_applied_at.map_or(Duration::MAX, |at| circuit_time() - at);
         if self.has_hint
             && (elapsed >= MAX_POSTPONEMENT || (elapsed >= MAX_DESTINATION_BACKOFF && !is_any_tenant_down()))
         {
-            self.hint_applied_at = Some(Instant::now());
-            self.request(Some(Instant::now()));
+            self.hint_applied_at = Some(circuit_time());
+            self.request(Some(circuit_time()));
         }
     }
 
     /// Whether a requested early retry should run now. The store can only retry all rows of a handler together. If many
     /// of them would be postponed again (`is_costly`), retries are limited to one per [`COSTLY_RETRY_INTERVAL`].
     pub(super) fn is_due(&self, is_costly: impl FnOnce() -> bool) -> bool {
-        let has_cooled_down = self.last_retry_at.is_none_or(|at| at.elapsed() >= COSTLY_RETRY_INTERVAL);
+        let has_cooled_down =
+            self.last_retry_at.is_none_or(|at| circuit_time() - at >= COSTLY_RETRY_INTERVAL);
         self.requested.is_some() && (has_cooled_down || !is_costly())
     }
 
     pub(super) fn take(&mut self) -> Option<EarlyRetry> {
-        self.last_retry_at = Some(Instant::now());
+        self.last_retry_at = Some(circuit_time());
         self.wasted_retries = 0;
         self.has_hint = false;
         self.requested.take()

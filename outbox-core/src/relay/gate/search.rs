@@ -10,6 +10,7 @@
 
 use super::circuit::{Circuit, OpenPeriod, Probe};
 use crate::{
+    clock::circuit_time,
     event::MessageId,
     row::{ClaimedRow, RowId},
     tuning::{
@@ -79,7 +80,7 @@ impl ProbeSearch {
         Self {
             interval: Some(interval),
             share,
-            refilled_at: Instant::now(),
+            refilled_at: circuit_time(),
             highest_id: 0,
             unseen: BTreeSet::new(),
             newest: BTreeMap::new(),
@@ -97,14 +98,14 @@ impl ProbeSearch {
     }
 
     fn may_probe_early(&self, circuit: &Circuit) -> bool {
-        let has_token = |interval| self.refilled_at < Instant::now() + interval * EARLY_PROBE_BURST;
+        let has_token = |interval| self.refilled_at < circuit_time() + interval * EARLY_PROBE_BURST;
         self.interval.is_some_and(has_token) && !circuit.is_held() && circuit.probes() < 2 * self.share
     }
 
     fn consume_tokens(&mut self, probes: usize) {
         let cost =
             self.interval.unwrap_or_default().saturating_mul(u32::try_from(probes).unwrap_or(u32::MAX));
-        self.refilled_at = self.refilled_at.max(Instant::now()) + cost;
+        self.refilled_at = self.refilled_at.max(circuit_time()) + cost;
     }
 
     pub(super) fn add_unseen(&mut self, row: RowId) {
@@ -129,8 +130,8 @@ impl ProbeSearch {
             _ => return Some(circuit.until_due()),
         };
         let index = self.newest.range(rank..).filter(|(_, is_tried)| !**is_tried).count();
-        let refilled_at = self.refilled_at.max(Instant::now()) + interval * u32::try_from(index).ok()?;
-        let wait = refilled_at.saturating_duration_since(Instant::now() + interval * EARLY_PROBE_BURST);
+        let refilled_at = self.refilled_at.max(circuit_time()) + interval * u32::try_from(index).ok()?;
+        let wait = refilled_at.saturating_duration_since(circuit_time() + interval * EARLY_PROBE_BURST);
         Some(wait.max(interval.min(SHORT_RETRY_DELAY)))
     }
 

@@ -2,6 +2,7 @@
 
 use super::{Gate, WaitTarget};
 use crate::{
+    clock::circuit_time,
     event::EventName,
     relay::config::RelayConfig,
     router::Router,
@@ -15,7 +16,6 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
-use tokio::time::Instant;
 
 /// An event type that this relay may claim, because it isn't left to other relays.
 #[derive(Debug)]
@@ -28,7 +28,7 @@ pub(in crate::relay) struct OpenRoute {
 }
 
 /// The pause and circuit breaker state of each handler of a relay, in the order of the router's handlers.
-pub(in crate::relay) struct Gates {
+pub(crate) struct Gates {
     gates: Vec<Gate>,
     pauses: Mutex<BTreeSet<Pause>>,
 }
@@ -37,6 +37,28 @@ impl Gates {
     pub(in crate::relay) fn new(router: &Router, config: &RelayConfig) -> Self {
         let gates = router.entries().iter().map(|entry| Gate::new(entry, config)).collect();
         Self { gates, pauses: Mutex::default() }
+    }
+
+    /// Creates the gates of a relay that has been running, and is idle. A new relay would retry all failing rows at its first success.
+    #[cfg(feature = "testing")]
+    pub(crate) fn idle(router: &Router, config: &RelayConfig) -> Self {
+        let gates = Self::new(router, config);
+        let succeeded_at = circuit_time().checked_sub(crate::tuning::OUTAGE_THRESHOLD);
+        gates.gates.iter().for_each(|gate| gate.state.lock().breaker.succeeded_at = succeeded_at);
+        gates
+    }
+
+    /// Returns the time until the first circuit that holds back claims allows its next probe.
+    #[cfg(feature = "testing")]
+    pub(crate) fn until_probe(&self) -> Option<std::time::Duration> {
+        let until_due = |gate: &Gate| Some(gate.state.lock().breaker.circuit.as_ref()?.until_due());
+        let is_held = |gate: &&Gate| !gate.wants_rows() && !gate.state.lock().is_paused;
+        self.gates.iter().filter(is_held).filter_map(until_due).min()
+    }
+
+    /// Whether the postponed rows of any handler should be made due now.
+    pub(crate) fn has_early_retry(&self) -> bool {
+        self.gates.iter().any(Gate::has_early_retry)
     }
 
     pub(in crate::relay) fn get(&self, handler: usize) -> &Gate {
@@ -129,7 +151,7 @@ impl Gates {
             Some(header) if state.paused_headers.contains(header) => {}
             Some(_) => state.retries.resume(),
             None if tenant.as_ref().is_some_and(|tenant| state.tenants.is_down(tenant)) => {}
-            None => state.retries.request(Some(Instant::now())),
+            None => state.retries.request(Some(circuit_time())),
         }
     }
 }

@@ -18,6 +18,7 @@ use super::{
     waits::Wait,
 };
 use crate::{
+    clock::circuit_time,
     router::CircuitPolicy,
     row::{ClaimedRow, ErrorClass, Failure},
     tuning::{
@@ -157,15 +158,15 @@ impl Tenants {
         let Some(DegradedTenant { breaker, seen_at, probed_at, .. }) = self.degraded.get_mut(tenant) else {
             return Ok(None);
         };
-        *seen_at = Instant::now();
+        *seen_at = circuit_time();
         let Some(circuit) = &mut breaker.circuit else { return Ok(None) };
         let may_probe_early = self.is_publication
             && !was_postponed(row)
-            && probed_at.elapsed() >= SHORT_RETRY_DELAY
+            && circuit_time() - *probed_at >= SHORT_RETRY_DELAY
             && circuit.probes() < MAX_DESTINATION_PROBES;
         let probe = circuit.scheduled_probe().or_else(|| may_probe_early.then(|| circuit.early_probe()));
         if let Some(probe) = probe.filter(|_| self.probes.count() < self.share) {
-            *probed_at = Instant::now();
+            *probed_at = circuit_time();
             return Ok(Some((probe, self.probes.clone())));
         }
         let wait = circuit.schedule_retry(row);
@@ -234,7 +235,7 @@ impl Tenants {
         let since = recovered.breaker.succeeded_at.into_iter().chain(outage_since).min();
         let had_outage = recovered.breaker.record_success(call);
         // Evict stale tenants. The rows of a tenant that is still down are retried more often than this.
-        self.degraded.retain(|_, degraded| degraded.seen_at.elapsed() < 2 * MAX_CIRCUIT_WAIT);
+        self.degraded.retain(|_, degraded| circuit_time() - degraded.seen_at < 2 * MAX_CIRCUIT_WAIT);
         if was_down || (had_outage && self.degraded.is_empty()) { since } else { None }
     }
 
@@ -258,16 +259,16 @@ impl Tenants {
 
     fn record_published(&mut self, tenant: &str) {
         if self.successes.len() == self.successes.capacity() && !self.successes.contains_key(tenant) {
-            self.successes.retain(|_, success| success.at.elapsed() < OUTAGE_THRESHOLD);
+            self.successes.retain(|_, success| circuit_time() - success.at < OUTAGE_THRESHOLD);
         }
-        self.successes.insert(tenant.to_owned(), LastSuccess { at: Instant::now(), failures: 0 });
+        self.successes.insert(tenant.to_owned(), LastSuccess { at: circuit_time(), failures: 0 });
     }
 
     /// Counts a failure. Returns whether the tenant has succeeded so recently that the event is the probable cause.
     fn tolerate_failure(&mut self, tenant: &str, row: &ClaimedRow, policy: &CircuitPolicy) -> bool {
         let Some(success) = self.successes.get_mut(tenant) else { return false };
         success.failures += u32::from(!was_postponed(row));
-        success.at.elapsed() < OUTAGE_THRESHOLD && success.failures < policy.failures
+        circuit_time() - success.at < OUTAGE_THRESHOLD && success.failures < policy.failures
     }
 
     /// Forgets the retry times given to all tenants' postponed rows, after those rows were made due ahead of schedule.
@@ -286,7 +287,7 @@ impl Tenants {
                 .map(|(name, _)| name.clone());
             self.degraded.remove(&oldest.unwrap_or_default());
         }
-        let now = Instant::now();
+        let now = circuit_time();
         let degraded = self.degraded.entry(tenant.to_owned()).or_insert_with(|| DegradedTenant {
             breaker: Breaker::working(),
             seen_at: now,

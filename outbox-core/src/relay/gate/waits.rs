@@ -4,6 +4,7 @@
 //! `OutboxStore::retry_failing`.
 
 use crate::{
+    clock::circuit_time,
     row::{ErrorClass, Failure, NOT_CALLED},
     tuning::{
         LOG_REPEAT_INTERVAL, MAX_DESTINATION_BACKOFF, MAX_POSTPONEMENT, MIN_PAUSED_WAIT, RETRY_SPACING,
@@ -65,7 +66,7 @@ impl Waits {
             }
         };
         let group = matches!(wait, Wait::SingleEvent { .. }).then_some(shortest);
-        let now = Instant::now();
+        let now = circuit_time();
         let last = self.until.get(&group).map_or(now, |last| *last + interval);
         let last = last.min(now + MAX_POSTPONEMENT).max(now + 2 * shortest);
         self.until.insert(group, last);

@@ -27,7 +27,6 @@ const HAS_HAPPENED: &str =
 /// what a cancelled handler has found out.
 pub(super) struct Record {
     store: Arc<dyn OutboxStore>,
-    pinned: Option<DateTime<Utc>>,
     message_id: MessageId,
     handler: Arc<str>,
     replay: u32,
@@ -42,7 +41,6 @@ impl Record {
     pub(super) fn new(shared: &RelayShared, handler: &str, row: &ClaimedRow) -> Self {
         Self {
             store: shared.store.clone(),
-            pinned: shared.now,
             message_id: row.envelope.message_id,
             handler: handler.into(),
             replay: row.replay,
@@ -69,10 +67,7 @@ impl Record {
     }
 
     pub(super) async fn store_clock(&self) -> Result<DateTime<Utc>, StoreError> {
-        match self.pinned {
-            Some(now) => Ok(now),
-            None => with_time_limit(STORE_TIMEOUT, self.store.clock()).await,
-        }
+        with_time_limit(STORE_TIMEOUT, self.store.clock()).await
     }
 
     pub(super) async fn read(&mut self) -> Result<(), StoreError> {

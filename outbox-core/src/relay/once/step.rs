@@ -56,7 +56,7 @@ pub(in crate::relay) async fn attempt(
         message: message.clone(),
         record,
         has_transaction: entry.has_transaction,
-        is_test: shared.now.is_some(),
+        is_test: shared.is_test,
         is_result_used: false,
         halt: None,
         if_cancelled: None,

@@ -82,7 +82,7 @@ impl Peers {
         let registered = before.at..control.at;
         if control.relays.len() > 1 && control.registry.confirm(&registered) {
             let change = |stored: &mut Control| _ = stored.registry.confirm(&registered);
-            let update = RegistryUpdate { change: &change, now: self.shared.now };
+            let update = RegistryUpdate { change: &change };
             with_time_limit(STORE_TIMEOUT, self.shared.store.update_registry(&update)).await?;
         }
         log_other_relays(&self.shared.name, self.shared.config.lease, &control.relays);
@@ -107,7 +107,6 @@ impl Peers {
             lasts: HEARTBEAT_EXPIRY,
             // Other relays have dropped an expired announcement from their plans.
             is_new: announced.is_none_or(|at| at.elapsed() + HEARTBEAT_INTERVAL >= HEARTBEAT_EXPIRY),
-            now: self.shared.now,
         };
         let sent_at = Instant::now();
         with_time_limit(STORE_TIMEOUT, self.shared.store.announce(&announcement)).await?;
@@ -150,7 +149,7 @@ impl Peers {
     }
 
     pub(super) async fn control(&self) -> Result<Control, StoreError> {
-        with_time_limit(STORE_TIMEOUT, self.shared.store.control(self.shared.now)).await
+        with_time_limit(STORE_TIMEOUT, self.shared.store.control()).await
     }
 
     fn plan_for(&self, control: &Control) -> Plan {
@@ -158,7 +157,7 @@ impl Peers {
             control,
             router: &self.shared.router,
             config: &self.shared.config,
-            is_test_relay: self.shared.now.is_some(),
+            is_test_relay: self.shared.is_test,
         }
         .plan()
     }
@@ -172,7 +171,7 @@ impl Peers {
     /// Returns whether queued events of permanently removed handlers may be left to delete.
     pub(super) async fn register(&self, is_start: bool) -> Result<bool, StoreError> {
         let change = |control: &mut Control| self.add_to(control, is_start);
-        let update = RegistryUpdate { change: &change, now: self.shared.now };
+        let update = RegistryUpdate { change: &change };
         let deleted = with_time_limit(STORE_TIMEOUT, self.shared.store.update_registry(&update)).await?;
         if deleted > 0 {
             log!(

@@ -15,7 +15,7 @@ pub(super) async fn correct_due_times(
 ) -> Result<(), StoreError> {
     let mut rows = 0;
     while !*stop.borrow() {
-        match with_time_limit(STORE_TIMEOUT, shared.store.correct_due_times(shared.now)).await? {
+        match with_time_limit(STORE_TIMEOUT, shared.store.correct_due_times()).await? {
             0 => break,
             corrected => rows += corrected,
         }

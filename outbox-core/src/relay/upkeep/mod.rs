@@ -18,6 +18,7 @@ use super::{
     shared::RelayShared,
 };
 use crate::{
+    clock::circuit_time,
     operate::{OperateError, finish_catch_up},
     origin::log,
     store::{
@@ -89,7 +90,7 @@ impl Upkeep {
 
     async fn renew(&self, due: &[LeaseKey]) -> Result<(), StoreError> {
         let requested_at = crate::clock::now();
-        let renewal = Renewal { rows: due, lease: self.shared.config.lease, now: self.shared.now };
+        let renewal = Renewal { rows: due, lease: self.shared.config.lease };
         let RenewalReport { lost, skipped } =
             with_time_limit(renewal.lease.min(STORE_TIMEOUT), self.shared.store.renew(&renewal)).await?;
         let renewed: Vec<_> = due.iter().filter(|key| !skipped.contains(key)).copied().collect();
@@ -138,9 +139,7 @@ impl Upkeep {
 
     async fn retry_waiting(&self, mut stop: watch::Receiver<bool>) {
         while sleep_unless_stopped(CONTROL_INTERVAL, &mut stop).await {
-            if (0..self.shared.router.entries().len())
-                .any(|handler| self.shared.gates.get(handler).has_early_retry())
-            {
+            if self.shared.gates.has_early_retry() {
                 self.attempt("retry failing rows", self.retry_failing(&stop)).await;
             } else {
                 self.shared.health.clear_failure("retry failing rows");
@@ -149,7 +148,7 @@ impl Upkeep {
     }
 
     /// Makes postponed events due immediately if their handler has recovered or is no longer paused.
-    async fn retry_failing(&self, stop: &watch::Receiver<bool>) -> Result<(), StoreError> {
+    pub(super) async fn retry_failing(&self, stop: &watch::Receiver<bool>) -> Result<(), StoreError> {
         for (handler, entry) in self.shared.router.entries().iter().enumerate() {
             let gate = self.shared.gates.get(handler);
             let Some(retry) = gate.take_early_retry() else { continue };
@@ -172,7 +171,7 @@ impl Upkeep {
         EarlyRetry { failing_since }: EarlyRetry,
         stop: &watch::Receiver<bool>,
     ) -> Result<(), StoreError> {
-        let RelayShared { store, router, config, gates, now, .. } = &*self.shared;
+        let RelayShared { store, router, config, gates, .. } = &*self.shared;
         let handler = &*router.entry(index).id;
         let routes = router.routes_in(table);
         let events = routes
@@ -183,14 +182,13 @@ impl Upkeep {
         let mut rows = 0;
         let started = Instant::now();
         loop {
-            let failing_for = failing_since.map_or(Duration::MAX, |since| since.elapsed());
+            let failing_for = failing_since.map_or(Duration::MAX, |since| circuit_time() - since);
             let request = RetryFailing {
                 handler,
                 events: &events,
                 failing_for: if started.elapsed() < PURGE_INTERVAL { failing_for } else { Duration::ZERO },
                 longest_delay,
                 limit: MAX_CHUNK_ROWS,
-                now: *now,
             };
             let report = with_time_limit(STORE_TIMEOUT, store.retry_failing(&request)).await?;
             rows += report.rows;
@@ -224,7 +222,7 @@ impl Upkeep {
     pub(super) async fn finish_abandoned(&self) -> Result<(), StoreError> {
         let control = self.peers.control().await?;
         for job in control.abandoned_catch_ups() {
-            match finish_catch_up(&*self.shared.store, job.clone(), &control, self.shared.now).await {
+            match finish_catch_up(&*self.shared.store, job.clone(), &control).await {
                 Ok(()) => {}
                 Err(OperateError::Store(error)) => return Err(error),
                 Err(refusal) => return Err(StoreError::new(StoreErrorKind::Other, refusal.to_string())),
@@ -275,7 +273,7 @@ impl Upkeep {
         cursor: &mut PurgeCursor,
         stop: &watch::Receiver<bool>,
     ) -> Result<(), StoreError> {
-        let purge = Purge { target, older_than, limit: MAX_CHUNK_ROWS, now: self.shared.now };
+        let purge = Purge { target, older_than, limit: MAX_CHUNK_ROWS };
         let limit = if self.shared.store.has_archive() { Duration::MAX } else { STORE_TIMEOUT };
         let mut deleted = 0;
         loop {

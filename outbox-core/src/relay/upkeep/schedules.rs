@@ -7,7 +7,6 @@
 
 use super::next_occurrence::{Next, anew, corrected, first_after, following};
 use crate::{
-    clock::wall_time,
     event::{EventName, MessageId},
     operate::{BlockedSchedule, blocked_schedules, overdue_schedules},
     origin::{Origin, log},
@@ -132,7 +131,7 @@ impl Schedules {
             let to =
                 Cursor { due: next.due, after: next.after, relay: shared.name.clone(), declaration, dropped };
             let to = serde_json::json!(to).to_string();
-            let event = &occurrence(shared, schedule, next.due, now)?;
+            let event = &occurrence(schedule, next.due, now)?;
             let request = ScheduleAdvance {
                 name: &schedule.name,
                 from: stored.as_deref(),
@@ -301,16 +300,9 @@ fn is_awaited(shared: &RelayShared, control: &Control, stored: &EventName) -> bo
 }
 
 /// Builds the event of an occurrence. A store counts its `give_up_after` from when it is stored, if that is after its time.
-fn occurrence(
-    shared: &RelayShared,
-    schedule: &Recurring,
-    due: DateTime<Utc>,
-    now: DateTime<Utc>,
-) -> Result<Envelope, StoreError> {
+fn occurrence(schedule: &Recurring, due: DateTime<Utc>, now: DateTime<Utc>) -> Result<Envelope, StoreError> {
     let event = schedule.occurrence(due).map_err(|reason| failed(schedule, &reason))?;
-    // A pass at a given time doesn't insert at that time.
-    let stored_at = if shared.now.is_some() { wall_time() } else { now };
-    let late = (stored_at - due).to_std().unwrap_or_default();
+    let late = (now - due).to_std().unwrap_or_default();
     Ok(event.with_time_left(schedule.give_up_after.map(|limit| limit.saturating_sub(late))))
 }
 

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 
 impl MemoryStore {
     pub(super) fn run_catch_up_step(&self, step: &mut Step) {
-        let now = self.at(step.now);
+        let now = self.now();
         let mut outbox = self.lock();
         let mut deliveries = self.table(Table::Deliveries);
         let Job { id, token, handler, by, reason, after, header, .. } = step.job.clone();

@@ -21,7 +21,7 @@ impl MemoryStore {
     }
 
     pub(super) fn change_registry(&self, update: &RegistryUpdate<'_>) -> u64 {
-        let now = self.at(update.now);
+        let now = self.now();
         let mut outbox = self.lock();
         let mut deliveries = self.table(Table::Deliveries);
         let mut control = outbox.control(now);

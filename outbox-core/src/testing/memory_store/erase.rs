@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 impl MemoryStore {
     pub(super) fn erase_rows(&self, request: &Erase<'_>, messages: &[MessageId]) -> u64 {
-        let now = self.at(request.now);
+        let now = self.now();
         let mut tables = Table::ALL.map(|table| self.table(table));
         let rows = Table::ALL.into_iter().flat_map(|table| {
             let rows = tables[table as usize].rows.values();

@@ -11,7 +11,7 @@ use crate::{
 
 impl MemoryStore {
     pub(super) fn page(&self, table: Table, request: &ListRequest<'_>) -> ListPage {
-        let now = self.at(request.now);
+        let now = request.as_of.unwrap_or_else(|| self.now());
         let tables = self.table(table);
         let is_after = |id: RowId| match request.after {
             Some(after) if request.newest_first => id < after,

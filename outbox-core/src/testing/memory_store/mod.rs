@@ -96,11 +96,6 @@ impl MemoryStore {
         test_time().unwrap_or_else(|| self.started.0 + self.started.1.elapsed())
     }
 
-    /// Returns `requested`, or the store's current time if it is `None`.
-    fn at(&self, requested: Option<DateTime<Utc>>) -> DateTime<Utc> {
-        requested.unwrap_or_else(|| self.now())
-    }
-
     /// All rows of the outbox, in the order of their ids.
     pub fn rows(&self) -> Vec<OutboxRow> {
         self.lock().rows.values().cloned().collect()
@@ -142,7 +137,7 @@ impl OutboxStore for MemoryStore {
     }
 
     async fn claim(&self, request: &ClaimRequest<'_>) -> Result<Claimed, StoreError> {
-        let now = self.at(request.now);
+        let now = self.now();
         let mut tables = self.table(Table::of_events(request.routes));
         let mut picked = Vec::new();
         for rows in tables.due_by_event(request, now, &|row| row.lease.is_none() && row.crashes == 0) {
@@ -174,7 +169,7 @@ impl OutboxStore for MemoryStore {
     }
 
     async fn recover(&self, request: &ClaimRequest<'_>, recovery: Recovery) -> Result<Claimed, StoreError> {
-        let now = self.at(request.now);
+        let now = self.now();
         let mut tables = self.table(Table::of_events(request.routes));
         let mut selection = Selection::new(request, recovery);
         let mut ids = Vec::new();
@@ -191,12 +186,8 @@ impl OutboxStore for MemoryStore {
         Ok(self.finish_claim(request, claimed))
     }
 
-    async fn may_have_due_rows(
-        &self,
-        routes: &[EventName],
-        now: Option<DateTime<Utc>>,
-    ) -> Result<bool, StoreError> {
-        let now = self.at(now);
+    async fn may_have_due_rows(&self, routes: &[EventName]) -> Result<bool, StoreError> {
+        let now = self.now();
         let is_due = |row: &OutboxRow| {
             let is_free = row.finished_at.is_none() && (row.lease.is_none() || is_expired(row, now));
             is_free && row.turn_at <= now && routes.contains(&row.envelope.event_name())
@@ -204,14 +195,14 @@ impl OutboxStore for MemoryStore {
         Ok(Table::ALL.into_iter().any(|table| self.table(table).rows.values().any(is_due)))
     }
 
-    async fn mark(&self, marks: &[Mark], now: Option<DateTime<Utc>>) -> Result<MarkReport, StoreError> {
-        let now = self.at(now);
+    async fn mark(&self, marks: &[Mark]) -> Result<MarkReport, StoreError> {
+        let now = self.now();
         let [events, deliveries] = Table::ALL.map(|table| self.write_marks(table, &table.marks(marks), now));
         Ok(MarkReport { marked: events.marked + deliveries.marked, lost: events.lost + deliveries.lost })
     }
 
     async fn renew(&self, renewal: &Renewal<'_>) -> Result<RenewalReport, StoreError> {
-        let now = self.at(renewal.now);
+        let now = self.now();
         let mut lost = Vec::new();
         for (id, token) in renewal.rows {
             let mut tables = self.table(Table::of(*id));
@@ -225,7 +216,7 @@ impl OutboxStore for MemoryStore {
     }
 
     async fn purge(&self, purge: &Purge) -> Result<PurgeReport, StoreError> {
-        let before = before(self.at(purge.now), purge.older_than);
+        let before = before(self.now(), purge.older_than);
         let mut rows = 0;
         let deletes_events = matches!(purge.target, PurgeTarget::Dispatched | PurgeTarget::Resolved);
         for mut tables in Table::ALL.into_iter().map(|table| self.table(table)) {
@@ -248,7 +239,7 @@ impl OutboxStore for MemoryStore {
     }
 
     async fn retry_failing(&self, request: &RetryFailing<'_>) -> Result<RetryReport, StoreError> {
-        let now = self.at(request.now);
+        let now = self.now();
         let mut tables = self.table(Table::of_events(request.events));
         let retried = tables.rows.values_mut().filter_map(|row| retry_early(row, request, now).then_some(()));
         let rows = retried.take(request.limit as usize).count() as u64;
@@ -256,7 +247,7 @@ impl OutboxStore for MemoryStore {
     }
 
     async fn announce(&self, announcement: &Announcement<'_>) -> Result<(), StoreError> {
-        let until = after(self.at(announcement.now), announcement.lasts);
+        let until = after(self.now(), announcement.lasts);
         let relay = LiveRelay {
             name: announcement.relay.to_owned(),
             program: announcement.program.to_owned(),
@@ -280,8 +271,8 @@ impl OutboxStore for MemoryStore {
         Ok(())
     }
 
-    async fn control(&self, now: Option<DateTime<Utc>>) -> Result<Control, StoreError> {
-        let now = self.at(now);
+    async fn control(&self) -> Result<Control, StoreError> {
+        let now = self.now();
         Ok(self.lock().control(now))
     }
 
@@ -315,7 +306,7 @@ impl OutboxStore for MemoryStore {
     async fn take_permits(&self, request: &PermitRequest<'_>) -> Result<Permits, StoreError> {
         let mut tables = self.lock();
         let last = tables.permits.entry(request.handler.to_owned()).or_default();
-        let (permits, taken_until) = request.answer(*last, self.at(request.now));
+        let (permits, taken_until) = request.answer(*last, self.now());
         if permits.taken > 0 {
             *last = taken_until;
         }
@@ -336,8 +327,8 @@ impl OutboxStore for MemoryStore {
         Ok(effects.get(&key).cloned())
     }
 
-    async fn correct_due_times(&self, now: Option<DateTime<Utc>>) -> Result<u64, StoreError> {
-        let now = self.at(now);
+    async fn correct_due_times(&self) -> Result<u64, StoreError> {
+        let now = self.now();
         let mut corrected = 0;
         for table in Table::ALL {
             for row in self.table(table).rows.values_mut() {
@@ -393,8 +384,8 @@ impl OutboxStore for MemoryStore {
         Ok(events)
     }
 
-    async fn age_of(&self, id: RowId, now: Option<DateTime<Utc>>) -> Result<Option<Duration>, StoreError> {
-        let now = self.at(now);
+    async fn age_of(&self, id: RowId) -> Result<Option<Duration>, StoreError> {
+        let now = self.now();
         let table = Table::of(id);
         Ok(self.table(table).rows.get(&table.id(id)).map(|row| age(row, id.is_delivery(), now)))
     }

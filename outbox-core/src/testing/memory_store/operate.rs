@@ -79,9 +79,8 @@ impl OutboxOperator for MemoryStore {
         &self,
         repair: Repair<'_>,
         ids: &[RowId],
-        now: Option<DateTime<Utc>>,
     ) -> Result<Vec<Result<RowId, OperateError>>, StoreError> {
-        let now = self.at(now);
+        let now = self.now();
         let result = |id: RowId| match repair {
             Repair::Replay { repeat, by, reason } => self.replay_row(id, repeat, operated(by, reason), now),
             Repair::Skip { by, reason } => self.skip_row(id, by, reason, now).map(|()| id),
@@ -120,8 +119,8 @@ impl OutboxOperator for MemoryStore {
         Ok(None)
     }
 
-    async fn release_at(&self, id: RowId, now: Option<DateTime<Utc>>) -> Result<(), OperateError> {
-        let now = self.at(now);
+    async fn release(&self, id: RowId) -> Result<(), OperateError> {
+        let now = self.now();
         self.act(id, |tables, id| {
             let entry = lose_attempt(tables.permitted(id, now, RowState::release)?, now);
             tables.record([entry]);
@@ -129,18 +128,14 @@ impl OutboxOperator for MemoryStore {
         })
     }
 
-    async fn blocked_keys_at(
-        &self,
-        limit: u32,
-        now: Option<DateTime<Utc>>,
-    ) -> Result<Vec<BlockedKey>, StoreError> {
-        let now = self.at(now);
-        Ok(self.all_blocked_keys(&self.control(Some(now)).await?, now, limit as usize))
+    async fn blocked_keys(&self, limit: u32) -> Result<Vec<BlockedKey>, StoreError> {
+        let now = self.now();
+        Ok(self.all_blocked_keys(&self.control().await?, now, limit as usize))
     }
 
-    async fn signals_at(&self, now: Option<DateTime<Utc>>) -> Result<Signals, StoreError> {
-        let now = self.at(now);
-        let control = self.control(Some(now)).await?;
+    async fn signals(&self) -> Result<Signals, StoreError> {
+        let now = self.now();
+        let control = self.control().await?;
         let blocked_schedules = BlockedSchedule::find(self, &control).await?;
         Ok(Signals { blocked_schedules, ..self.snapshot(now, control) })
     }

@@ -36,7 +36,7 @@ impl MemoryStore {
     }
 
     pub(super) fn claim_in_order(&self, request: &ClaimRequest<'_>, recovery: Recovery) -> Claimed {
-        let now = self.at(request.now);
+        let now = self.now();
         let mut tables = self.table(Table::of_events(request.routes));
         let mut claimed = Claimed::default();
         let mut window = (request.limit as usize * 2).min(MAX_WINDOW);

@@ -1,7 +1,7 @@
 //! Checks whether a claim or a recovery could find a row, for a relay with many event types.
 
 use crate::{
-    db::{Db, Name, Result, Time},
+    db::{Db, Name, Result},
     rows::{date, live_queues, queued_event},
     setup::index,
     store::Shared,
@@ -17,7 +17,6 @@ pub(in crate::store) async fn may_have_due_rows(
     db: &Db,
     shared: &Shared,
     routes: &[EventName],
-    now: Option<Time>,
 ) -> Result<bool> {
     if routes.len() <= MANY_ROUTES {
         return Ok(true);
@@ -28,7 +27,7 @@ pub(in crate::store) async fn may_have_due_rows(
         if queues.is_empty() {
             continue;
         }
-        let now = date(shared.placement.clock(db, table, now).await?);
+        let now = date(shared.placement.clock(db, table).await?);
         // A lease that seems to have expired can have been renewed, which only makes the relay poll.
         let due = doc! { "queue": { "$exists": true, "$in": queues }, "turn_at": { "$lte": &now }, "lease.until": { "$not": { "$gt": &now } } };
         if db.query(Name::Rows(table), due).index(index::QUEUE).exists().await? {

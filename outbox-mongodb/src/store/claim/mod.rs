@@ -76,7 +76,7 @@ pub(super) struct Claim<'a> {
 impl<'a> Claim<'a> {
     pub(super) async fn new(db: &'a Db, shared: &'a Shared, request: &'a ClaimRequest<'a>) -> Result<Self> {
         let table = Table::of_events(request.routes);
-        let now = shared.placement.clock(db, table, request.now).await?;
+        let now = shared.placement.clock(db, table).await?;
         Ok(Self {
             db,
             table,

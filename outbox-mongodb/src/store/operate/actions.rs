@@ -107,14 +107,9 @@ impl Locked {
     }
 }
 
-pub(super) async fn repair_batch(
-    db: &Db,
-    repair: Repair<'_>,
-    ids: &[RowId],
-    now: Option<Time>,
-) -> Result<Vec<Operated<RowId>>> {
+pub(super) async fn repair_batch(db: &Db, repair: Repair<'_>, ids: &[RowId]) -> Result<Vec<Operated<RowId>>> {
     let Some(table) = ids.first().copied().map(Table::of) else { return Ok(Vec::new()) };
-    let now = db.clock(now).await?;
+    let now = db.clock().await?;
     let ids: Vec<_> = ids.iter().map(|id| table.id(*id)).collect();
     let is_replay = matches!(repair, Repair::Replay { .. });
     let mut sizes = BTreeMap::new();
@@ -153,14 +148,13 @@ async fn act<T, F>(
     db: &Db,
     id: RowId,
     (rule, fields): (Rule, Fields),
-    now: Option<Time>,
     action: impl Fn(Locked) -> F,
 ) -> Operated<T>
 where
     F: Future<Output = Result<T>>,
 {
     let table = Table::of(id);
-    let now = db.clock(now).await?;
+    let now = db.clock().await?;
     let action = &action;
     let run = |tx: Db| async move {
         let (locked, mut checks) = Locked::take(tx, (table, &[table.id(id)]), rule, fields, now).await?;
@@ -190,13 +184,13 @@ pub(super) async fn process_again(db: &Db, id: RowId, by: &str, reason: Option<&
         }
         insert(&locked.tx, locked.table, new).await.map(|ids| ids[0])
     };
-    act(db, id, (RowState::process_again, Fields::All), None, again).await
+    act(db, id, (RowState::process_again, Fields::All), again).await
 }
 
-pub(super) async fn release(db: &Db, id: RowId, now: Option<Time>) -> Operated<()> {
+pub(super) async fn release(db: &Db, id: RowId) -> Operated<()> {
     let release = |locked: Locked| async move {
         let (_, entries) = locked.change(|row| store_rules::lose_attempt(row, locked.now)).await?;
         history::record(&locked.tx, locked.table, entries).await
     };
-    act(db, id, (RowState::release, Fields::WithoutPayload), now, release).await
+    act(db, id, (RowState::release, Fields::WithoutPayload), release).await
 }

@@ -17,6 +17,7 @@ use crate::{
     setup::{RESTORE_MAJORITY, missing_majority},
 };
 use async_trait::async_trait;
+use chrono::SubsecRound;
 use mongodb::bson::doc;
 use outbox_core::{
     MessageId, OutboxOperator, OutboxStore, RowId, StoreError, StoreErrorKind,
@@ -24,17 +25,28 @@ use outbox_core::{
         BlockedKey, BlockedSchedule, Effect, Erase, EventSignals, ListPage, ListRequest, ListedRow,
         OperateError, Pause, Repair, RowDetails, Signals,
     },
-    spi::{LastFailure, candidates_of_both, delivery::Table, list_among_both, list_both, shown_effects},
+    spi::{
+        LastFailure, candidates_of_both, delivery::Table, list_among_both, list_both, shown_effects,
+        test_time,
+    },
 };
 
 type Operated<T> = Result<T, OperateError>;
 
 impl MongoStore {
+    /// Returns the time at which a list evaluates its filter.
+    async fn time_of(&self, request: &ListRequest<'_>) -> Result<Time> {
+        match request.as_of {
+            Some(time) => Ok(time.trunc_subsecs(3)),
+            None => self.db.clock().await,
+        }
+    }
+
     /// Reads the outbox's status. Fails if no relay is visible and writes don't reach a majority of the replica set,
     /// because the heartbeats of running relays can't be read then.
-    async fn read_signals(&self, now: Option<Time>, limit: u32) -> Result<Signals> {
-        let control = self.control(now).await?;
-        if now.is_none()
+    async fn read_signals(&self, limit: u32) -> Result<Signals> {
+        let control = self.control().await?;
+        if test_time().is_none()
             && control.relays.is_empty()
             && let Some(problem) = missing_majority(&self.db).await?
         {
@@ -52,13 +64,8 @@ impl MongoStore {
 
 #[async_trait]
 impl OutboxOperator for MongoStore {
-    async fn repair_batch(
-        &self,
-        repair: Repair<'_>,
-        ids: &[RowId],
-        now: Option<Time>,
-    ) -> Result<Vec<Operated<RowId>>> {
-        actions::repair_batch(&self.db, repair, ids, now).await
+    async fn repair_batch(&self, repair: Repair<'_>, ids: &[RowId]) -> Result<Vec<Operated<RowId>>> {
+        actions::repair_batch(&self.db, repair, ids).await
     }
 
     async fn process_again(&self, id: RowId, by: &str, reason: Option<&str>) -> Operated<RowId> {
@@ -66,7 +73,7 @@ impl OutboxOperator for MongoStore {
     }
 
     async fn erase_messages(&self, request: &Erase<'_>, messages: &[MessageId]) -> Result<u64> {
-        let now = self.db.clock(request.now).await?;
+        let now = self.db.clock().await?;
         self.db.transaction(|tx| erase::erase(tx, request, messages, now)).await
     }
 
@@ -75,30 +82,30 @@ impl OutboxOperator for MongoStore {
         Ok(Some(Box::new(self.received())))
     }
 
-    async fn release_at(&self, id: RowId, now: Option<Time>) -> Operated<()> {
-        actions::release(&self.db, id, now).await
+    async fn release(&self, id: RowId) -> Operated<()> {
+        actions::release(&self.db, id).await
     }
 
-    async fn blocked_keys_at(&self, limit: u32, now: Option<Time>) -> Result<Vec<BlockedKey>> {
-        Ok(blocked::keys(&self.db, &self.control(now).await?, limit as usize).await?.0)
+    async fn blocked_keys(&self, limit: u32) -> Result<Vec<BlockedKey>> {
+        Ok(blocked::keys(&self.db, &self.control().await?, limit as usize).await?.0)
     }
 
-    async fn signals_at(&self, now: Option<Time>) -> Result<Signals> {
-        self.read_signals(now, EventSignals::MAX_COUNTED).await
+    async fn signals(&self) -> Result<Signals> {
+        self.read_signals(EventSignals::MAX_COUNTED).await
     }
 
     async fn list(&self, request: &ListRequest<'_>) -> Result<ListPage> {
-        let now = self.db.clock(request.now).await?;
+        let now = self.time_of(request).await?;
         list_both(request, |table, request| list::page(&self.db, table, request, now)).await
     }
 
     async fn candidates(&self, request: &ListRequest<'_>) -> Result<Vec<RowId>> {
-        let now = self.db.clock(request.now).await?;
+        let now = self.time_of(request).await?;
         candidates_of_both(request, |table, request| matches::candidates(&self.db, table, request, now)).await
     }
 
     async fn list_among(&self, request: &ListRequest<'_>, ids: &[RowId]) -> Result<ListPage> {
-        let now = self.db.clock(request.now).await?;
+        let now = self.time_of(request).await?;
         list_among_both(request, ids, |table, ids| {
             matches::list_among(&self.db, table, request.filter, ids, now)
         })
@@ -125,14 +132,14 @@ impl OutboxOperator for MongoStore {
     async fn pause(&self, pause: &Pause, by: &str, reason: Option<&str>) -> Operated<()> {
         OperateError::check_texts(by, reason)?;
         OperateError::check_pause(pause)?;
-        let stored = self.control(None).await?;
+        let stored = self.control().await?;
         let id = control::id(control::PAUSE, &control::pause_name(&stored.stored_pause(pause)));
         let change = doc! { "$set": { "by": by, "reason": reason, "at": date(stored.at) } };
         Ok(self.db.update(Name::Control, vec![Update::upsert(id, change)]).await.map(drop)?)
     }
 
     async fn resume(&self, pause: &Pause) -> Operated<bool> {
-        let stored = self.control(None).await?;
+        let stored = self.control().await?;
         let names: Vec<_> =
             stored.pauses_like(pause).map(|entry| control::pause_name(&entry.pause)).collect();
         let mut has_ended = false;

@@ -17,7 +17,7 @@ fn document_id(id: MessageId) -> String {
 
 /// The first caller's random `owner` stays in the document, so a repeated write has the same result.
 pub(super) async fn begin(db: &Db, id: MessageId, retention: Duration) -> Result<bool> {
-    let now = db.clock(None).await?;
+    let now = db.clock().await?;
     let mut expired = control::of_kind(SUBMISSION);
     expired.insert("until", doc! { "$lte": date(now) });
     db.delete(Name::Control, db.query(Name::Control, expired.clone()).ids().await?, expired).await?;

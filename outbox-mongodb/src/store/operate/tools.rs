@@ -83,7 +83,7 @@ impl OutboxTools for MongoStore {
     }
 
     async fn examine(&self, options: &DoctorOptions) -> Result<Diagnosis> {
-        let cx = Context { store: self, options, at: self.db.clock(options.now).await? };
+        let cx = Context { store: self, options, at: self.db.clock().await? };
         let mut diagnosis = Diagnosis::new(cx.at);
         if let Some(problem) = missing_majority(&self.db).await? {
             let why = "saves fail and relays deliver nothing until a majority is back";
@@ -124,11 +124,11 @@ impl OutboxTools for MongoStore {
     }
 
     async fn signals_up_to(&self, limit: u32) -> Result<Signals> {
-        self.read_signals(None, limit).await
+        self.read_signals(limit).await
     }
 
-    async fn stored_ahead(&self, now: Option<Time>) -> Result<Vec<RowId>> {
-        let now = self.db.clock(now).await?;
+    async fn stored_ahead(&self) -> Result<Vec<RowId>> {
+        let now = self.db.clock().await?;
         let mut rows = Vec::new();
         for table in Table::ALL {
             rows.extend(

@@ -5,7 +5,6 @@ use crate::{
     sql::template::Params,
     store::{
         SeaOrmStore,
-        clock::clock,
         control::tables,
         convert::{event_name, store_error},
     },
@@ -48,10 +47,9 @@ pub(in crate::store) struct KeyScan {
 pub(in crate::store) async fn blocked_keys(
     store: &SeaOrmStore,
     limit: u32,
-    now: Option<DateTime<Utc>>,
 ) -> Result<Vec<BlockedKey>, StoreError> {
-    let control = store.control(now).await?;
-    let found = async { scan_both_tables(store, &control, limit as usize, clock(store, now).await?).await };
+    let control = store.control().await?;
+    let found = scan_both_tables(store, &control, limit as usize, control.at);
     found.await.map(|scan| scan.keys).map_err(|error| store_error("list blocked keys", error))
 }
 
@@ -99,7 +97,7 @@ async fn scan(
         if keys.is_empty() {
             return Ok(KeyScan { is_complete: has_all_dead, ..found });
         }
-        let params = turns::keys_params(&store.at(Some(at)), keys.iter(), &proceed);
+        let params = turns::keys_params(store.dialect.at(Some(at)), keys.iter(), &proceed);
         for row in store.search(store.dialect.heads, &params).await? {
             found.keys.extend(waiting(&row, control)?);
             if row.try_get("", "is_ready")? {

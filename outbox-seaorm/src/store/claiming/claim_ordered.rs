@@ -176,7 +176,7 @@ async fn claim_by_key_scan(
             break;
         }
 
-        let params = keys_params(store, keys.iter(), &[]);
+        let params = keys_params(store.now(), keys.iter(), &[]);
         let mut free = store
             .search(FREE_HEADS, &params)
             .await
@@ -240,8 +240,8 @@ async fn scan_queue_in_steps(
     let keys =
         rows.iter().map(|row| row.try_get("", "ordering_key")).collect::<Result<BTreeSet<String>, _>>()?;
     let keys: Vec<_> = keys.iter().collect();
-    let params =
-        keys_params(store, keys.iter().copied(), &[]).with("recent", recent_lease_cutoff(store, request));
+    let params = keys_params(store.now(), keys.iter().copied(), &[])
+        .with("recent", recent_lease_cutoff(store, request));
     let heads = first_rows_of(&store.db, store, HEADS, &params, keys.len()).await?;
     queue_of(&rows, &heads.into_iter().map(|(index, id)| (keys[index].clone(), id)).collect())
 }
@@ -319,7 +319,7 @@ async fn claim_keys(
     selection.choose(&keys, &replays, rows, each);
     if !selection.blocked.is_empty() {
         // Rows of these keys can also have been deleted since they were found.
-        let params = keys_params(store, selection.blocked.iter(), request.proceed);
+        let params = keys_params(store.now(), selection.blocked.iter(), request.proceed);
         for row in tx.query_all_raw(store.statement(store.dialect.heads, &params)).await.map_err(failed)? {
             selection.blocked.remove(&row.try_get::<String>("", "k").map_err(failed)?);
         }

@@ -66,7 +66,7 @@ pub(super) async fn first_rows(
         return Ok(FirstRows::default());
     }
     let replays = replays.iter().map(|id| id.0);
-    let params = keys_params(store, keys.iter().copied(), request.proceed)
+    let params = keys_params(store.now(), keys.iter().copied(), request.proceed)
         .with("each", i64::try_from(each + 1).unwrap_or(i64::MAX))
         .with("columns", Param::Each(STATE, vec![store.now()]));
 

@@ -57,12 +57,12 @@ type QueuedIds = BTreeSet<i64>;
 /// Returns the parameters for a statement on a list of ordering keys. `proceed` names the event types whose dead
 /// letters don't block their key.
 pub(in crate::store) fn keys_params<'a>(
-    store: &SeaOrmStore,
+    now: Params,
     keys: impl Iterator<Item = &'a String>,
     proceed: &[&str],
 ) -> Params {
     let keys: Vec<_> = keys.enumerate().map(|(n, key)| json!({ "n": n, "k": key })).collect();
-    store.now().with("keys", json!(keys).to_string()).with("proceed", json!(proceed).to_string())
+    now.with("keys", json!(keys).to_string()).with("proceed", json!(proceed).to_string())
 }
 
 /// Makes the first unclaimed row of each ordering key visible to claims, and defers the scanned rows behind it by
@@ -85,7 +85,7 @@ pub(super) async fn pass_turns(
     write(tx, store, &format!("{RESET} AND lease_expires_at <= :now"), &behind).await?;
 
     // Find the first waiting row of each key. It gets the turn, unless a dead letter blocks the key.
-    let params = keys_params(store, keys.iter().copied(), &[]);
+    let params = keys_params(store.now(), keys.iter().copied(), &[]);
     let first = first_rows_of(tx, store, NEXT, &params, keys.len()).await?;
     try_lock_rows(tx, store, first.iter().map(|(_, id)| *id), &mut locked).await?;
     let mut next = QueuedIds::new();
@@ -137,7 +137,7 @@ pub(super) async fn first_replays(
     let mut first = Replays::new();
     if !keys.is_empty() {
         let replay = Param::Each(REPLAY, vec![Params::default().with("statuses", Param::Sql(statuses))]);
-        let params = keys_params(store, keys.iter().copied(), &[]).with("replay", replay);
+        let params = keys_params(store.now(), keys.iter().copied(), &[]).with("replay", replay);
         let params = params.with("each", i64::try_from(each).unwrap_or(i64::MAX));
         for row in tx.query_all_raw(store.statement(REPLAYS, &params)).await? {
             let Some(id) = row.try_get("", "id")? else { continue };
@@ -223,7 +223,7 @@ impl SeaOrmStore {
         tx: &GuardedTransaction,
         keys: &[String],
     ) -> Result<(), DbErr> {
-        let params = keys_params(self, keys.iter(), &[]);
+        let params = keys_params(self.now(), keys.iter(), &[]);
         let next = first_rows_of(tx, self, NEXT, &params, keys.len()).await?;
         write(tx, self, GIVE_TURN, &next.into_iter().map(|(_, id)| id).collect()).await.map(drop)
     }

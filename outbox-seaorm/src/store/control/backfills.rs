@@ -11,7 +11,7 @@ use crate::{
 use chrono::{DateTime, Utc};
 use outbox_core::{
     operate::{BackfillRun, BackfillState, OperateError},
-    spi::{BackfillDefinition, Control},
+    spi::{BackfillDefinition, Control, test_time},
 };
 use sea_orm::{ConnectionTrait, DbErr};
 use std::{collections::BTreeMap, sync::Arc};
@@ -77,7 +77,7 @@ async fn select(
     let Some(row) = db.query_one_raw(query).await? else { return Ok(None) };
     let value: Option<String> = row.try_get("", "value")?;
     let (updated_at, read_at) =
-        (row.try_get("", "updated_at")?, store.pinned().unwrap_or(row.try_get("", "at")?));
+        (row.try_get("", "updated_at")?, test_time().unwrap_or(row.try_get("", "at")?));
     Ok(value.and_then(|value| parse(name, &value, updated_at)).map(|run| StoredRun { run, read_at }))
 }
 
@@ -121,7 +121,7 @@ pub(crate) async fn start(
     definition: Option<BackfillDefinition>,
     by: &str,
 ) -> Result<BackfillRun, DbErr> {
-    let run = BackfillRun::new(name, definition, by, clock(store, None).await?);
+    let run = BackfillRun::new(name, definition, by, clock(store).await?);
     let tx = store.begin().await?;
     write(store, &tx, &run).await?;
     tx.commit().await.map(|()| run)
@@ -138,7 +138,7 @@ pub(crate) async fn start_once(
     if read(store, name).await?.is_some() {
         return Ok(false);
     }
-    let run = BackfillRun::new(name, Some(definition), by, clock(store, None).await?).to_stored();
+    let run = BackfillRun::new(name, Some(definition), by, clock(store).await?).to_stored();
     let tx = store.begin().await?;
     if super::compare_and_set(store, &tx, (ControlKind::Backfill, name), None, &run).await? {
         tx.commit().await.map(|()| true)

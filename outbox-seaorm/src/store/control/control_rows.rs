@@ -8,6 +8,7 @@ use crate::{
     store::SeaOrmStore,
 };
 use chrono::{DateTime, Utc};
+use outbox_core::spi::test_time;
 use parking_lot::Mutex;
 use sea_orm::{ConnectionTrait, DbErr, QueryResult};
 use std::sync::Arc;
@@ -54,8 +55,8 @@ pub(super) async fn read_cached<T>(
 ) -> Result<T, DbErr> {
     let cache = || store.control_cache.0.lock();
     let cached = cache().clone();
-    // A pinned clock gives all changes the same timestamp, so the cache couldn't be validated.
-    if let (Some(cached), None) = (cached, store.pinned())
+    // A stopped test clock gives all changes the same timestamp, so the cache couldn't be validated.
+    if let (Some(cached), None) = (cached, test_time())
         && let Some(rows) = complete(select(store, &store.db, SMALL_VALUE, "").await?, &cached)
     {
         return parse(&rows);

@@ -28,7 +28,7 @@ use control_rows::{ControlRow, read_cached};
 use outbox_core::{
     MessageId, StoreError,
     operate::{HandlerSets, LiveRelay, Pause, PauseEntry},
-    spi::{Announcement, BackfillDefinition, Control, catch_up::Job, delivery::Table},
+    spi::{Announcement, BackfillDefinition, Control, catch_up::Job, delivery::Table, test_time},
 };
 use sea_orm::{ConnectionTrait, DbErr, Statement};
 use serde::Deserialize;
@@ -224,7 +224,7 @@ pub(super) async fn read(store: &SeaOrmStore) -> Result<Control, StoreError> {
 pub(crate) async fn select(store: &SeaOrmStore) -> Result<Control, DbErr> {
     let parse = |rows: &[ControlRow]| {
         connections::follow_relays(store, rows);
-        parse_rows(store, rows)
+        parse_rows(rows)
     };
     let control = read_cached(store, parse).await?.completed();
     store.backfills.as_ref().inspect(|feed| feed.offer(&control));
@@ -233,12 +233,12 @@ pub(crate) async fn select(store: &SeaOrmStore) -> Result<Control, DbErr> {
 
 /// Parses rows of `outbox_control`. The resulting list of registered handlers omits handlers that appear only in the
 /// heartbeat rows of relays.
-pub(super) fn parse_rows(store: &SeaOrmStore, rows: &[ControlRow]) -> Result<Control, DbErr> {
+pub(super) fn parse_rows(rows: &[ControlRow]) -> Result<Control, DbErr> {
     let mut control = Control::default();
     for row in rows {
         add(&mut control, row.clone())?;
     }
-    control.at = store.pinned().or(rows.first().map(|row| row.read_at)).unwrap_or_default();
+    control.at = test_time().or(rows.first().map(|row| row.read_at)).unwrap_or_default();
     Ok(control)
 }
 

@@ -3,7 +3,7 @@
 
 use crate::{sql::template::Param, store::SeaOrmStore};
 use chrono::{DateTime, Utc};
-use outbox_core::spi::{PermitRequest, Permits};
+use outbox_core::spi::{PermitRequest, Permits, test_time};
 use sea_orm::{ConnectionTrait, DbErr};
 
 const READ: &str = "SELECT (SELECT {text value} FROM {control} WHERE kind = {kind rate} AND name = :handler) AS permit, :clock AS at";
@@ -29,7 +29,7 @@ pub(in crate::store) async fn take(
         let last: Option<String> = row.try_get("", "permit")?;
         let at: DateTime<Utc> = row.try_get("", "at")?;
         let nanos = last.as_deref().and_then(|last| last.parse().ok()).unwrap_or_default();
-        let (permits, taken) = request.answer(nanos, store.pinned().unwrap_or(at));
+        let (permits, taken) = request.answer(nanos, test_time().unwrap_or(at));
         if permits.taken == 0 {
             return Ok(permits);
         }

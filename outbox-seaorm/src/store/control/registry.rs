@@ -45,7 +45,7 @@ pub(in crate::store) async fn update(
     let updated = async {
         let tx = store.begin().await?;
         tx.query_all_raw(store.statement(LOCK, &Params::default())).await?;
-        let stored = parse_rows(store, &read_all(store, &tx).await?)?;
+        let stored = parse_rows(&read_all(store, &tx).await?)?;
         let mut control = stored.clone().completed();
         (update.change)(&mut control);
         let deliveries = store.of(Table::Deliveries);

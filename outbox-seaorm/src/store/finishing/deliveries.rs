@@ -222,7 +222,7 @@ pub(in crate::store) async fn open_keys(
     store: &SeaOrmStore,
     keys: &BTreeSet<String>,
 ) -> Result<BTreeSet<String>, DbErr> {
-    let params = keys_params(store, keys.iter(), &[]).with("is_selected", Param::Sql("1 = 0"));
+    let params = keys_params(store.now(), keys.iter(), &[]).with("is_selected", Param::Sql("1 = 0"));
     let keys = Vec::from_iter(keys);
     let open = ids_by_key_index(&store.search(OPEN, &params).await?)?;
     Ok(open.into_iter().map(|(index, _)| keys[index].clone()).collect())

@@ -296,7 +296,7 @@ async fn leased_keys(
     rows: &[&PastRow],
 ) -> Result<BTreeSet<String>, DbErr> {
     let keys = Vec::from_iter(rows.iter().flat_map(|row| &row.key).collect::<BTreeSet<_>>());
-    let params = keys_params(store, keys.iter().copied(), &[]);
+    let params = keys_params(store.now(), keys.iter().copied(), &[]);
     let leased = ids_by_key_index(&tx.query_all_raw(store.statement(LEASED, &params)).await?)?;
     Ok(leased.into_iter().map(|(index, _)| keys[index].clone()).collect())
 }
@@ -317,7 +317,7 @@ async fn mixed_keys(
     }
     let store = store.of(Table::Deliveries);
     let stored = keys.iter().map(|key| queue_key(&step.job.handler, key));
-    let params = keys_params(&store, stored.collect::<Vec<_>>().iter(), &[])
+    let params = keys_params(store.now(), stored.collect::<Vec<_>>().iter(), &[])
         .with("is_selected", selection_condition(step));
     let mixed = ids_by_key_index(&tx.query_all_raw(store.statement(OPEN, &params)).await?)?;
     Ok(mixed.into_iter().map(|(index, _)| keys[index].clone()).collect())

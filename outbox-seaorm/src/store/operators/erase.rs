@@ -94,7 +94,7 @@ pub(in crate::store) async fn erase(
     request: &Erase<'_>,
     messages: &[MessageId],
 ) -> Result<u64, DbErr> {
-    let now = clock(store, request.now).await?;
+    let now = clock(store).await?;
     let params = Params::default().with("messages", one_of(messages.iter().map(|id| id.as_uuid())));
     let tx = store.begin().await?;
     // Like claims, lock the lanes first.

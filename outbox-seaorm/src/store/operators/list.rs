@@ -8,7 +8,7 @@ use crate::{
     sql::template::{Param, Params},
     store::{
         SeaOrmStore,
-        clock::clock,
+        clock::time_of,
         convert::{RowReader, receivers, store_error},
     },
 };
@@ -109,7 +109,7 @@ pub(in crate::store) async fn list(
     if limit == 0 {
         return Ok(ListPage::default());
     }
-    let at = clock(store, request.now).await.map_err(failed)?;
+    let at = time_of(store, request).await.map_err(failed)?;
     let contents = match request {
         ListRequest { contents: true, .. } => CONTENTS,
         ListRequest { headers: true, .. } => HEADERS,

@@ -8,7 +8,7 @@ use crate::{
     sql::template::{Param, Params},
     store::{
         SeaOrmStore,
-        clock::clock,
+        clock::time_of,
         convert::{RowReader, store_error},
     },
 };
@@ -25,7 +25,7 @@ const CANDIDATES: &str =
 const AMONG: &str = "o.id {ids} AND CASE WHEN :filter THEN 1 ELSE 0 END = 1";
 
 pub(super) async fn candidates(store: &SeaOrmStore, request: &ListRequest<'_>) -> Result<Vec<RowId>, DbErr> {
-    let at = clock(store, request.now).await?;
+    let at = time_of(store, request).await?;
     let mut ids = Vec::new();
     for section in cheapest_sections(store, request, at).await? {
         let params = Params::default()
@@ -49,7 +49,7 @@ pub(super) async fn list_among(
     ids: Vec<RowId>,
 ) -> Result<ListPage, StoreError> {
     let failed = |error| store_error("list rows", error);
-    let at = clock(store, request.now).await.map_err(failed)?;
+    let at = time_of(store, request).await.map_err(failed)?;
     let mut filter = of_filter(store, request.filter, at);
     filter.push(("1 = 1", Params::default()));
     let among = Params::default()

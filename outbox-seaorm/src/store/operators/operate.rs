@@ -19,7 +19,6 @@ use crate::{
     },
 };
 use async_trait::async_trait;
-use chrono::{DateTime, Utc};
 use outbox_core::{
     MessageId, OutboxOperator, OutboxStore, RowId, Status, StoreError,
     operate::{
@@ -46,9 +45,8 @@ impl OutboxOperator for SeaOrmStore {
         &self,
         repair: Repair<'_>,
         ids: &[RowId],
-        now: Option<DateTime<Utc>>,
     ) -> Result<Vec<Result<RowId, OperateError>>, StoreError> {
-        repair_batch(self, repair, ids, now).await
+        repair_batch(self, repair, ids).await
     }
 
     async fn process_again(&self, id: RowId, by: &str, reason: Option<&str>) -> Result<RowId, OperateError> {
@@ -77,9 +75,8 @@ impl OutboxOperator for SeaOrmStore {
     }
 
     async fn erase_messages(&self, request: &Erase<'_>, messages: &[MessageId]) -> Result<u64, StoreError> {
-        let store = self.at(request.now);
         let failed = |error| store_error("erase events", error);
-        retried(|| async { super::erase::erase(&store, request, messages).await.map_err(failed) }).await
+        retried(|| async { super::erase::erase(self, request, messages).await.map_err(failed) }).await
     }
 
     async fn received_events(&self) -> Result<Option<Box<dyn OutboxOperator>>, StoreError> {
@@ -88,8 +85,8 @@ impl OutboxOperator for SeaOrmStore {
         Ok(received.map(|store| Box::new(store) as _))
     }
 
-    async fn release_at(&self, id: RowId, now: Option<DateTime<Utc>>) -> Result<(), OperateError> {
-        let store = &*self.view(Table::of(id), now);
+    async fn release(&self, id: RowId) -> Result<(), OperateError> {
+        let store = &*self.of(Table::of(id));
         let id = Table::of(id).id(id);
         retried_action(|| async move {
             let (tx, _) = store.begin_action(id, RowState::release, false).await?;
@@ -101,16 +98,12 @@ impl OutboxOperator for SeaOrmStore {
         .await
     }
 
-    async fn blocked_keys_at(
-        &self,
-        limit: u32,
-        now: Option<DateTime<Utc>>,
-    ) -> Result<Vec<BlockedKey>, StoreError> {
-        crate::store::claiming::blocked::blocked_keys(self, limit, now).await
+    async fn blocked_keys(&self, limit: u32) -> Result<Vec<BlockedKey>, StoreError> {
+        crate::store::claiming::blocked::blocked_keys(self, limit).await
     }
 
-    async fn signals_at(&self, now: Option<DateTime<Utc>>) -> Result<Signals, StoreError> {
-        super::signals::signals(self, now, outbox_core::operate::EventSignals::MAX_COUNTED).await
+    async fn signals(&self) -> Result<Signals, StoreError> {
+        super::signals::signals(self, outbox_core::operate::EventSignals::MAX_COUNTED).await
     }
 
     async fn list(&self, request: &ListRequest<'_>) -> Result<ListPage, StoreError> {
@@ -154,7 +147,7 @@ impl OutboxOperator for SeaOrmStore {
     async fn pause(&self, pause: &Pause, by: &str, reason: Option<&str>) -> Result<(), OperateError> {
         OperateError::check_texts(by, reason)?;
         OperateError::check_pause(pause)?;
-        let stored = self.control(None).await?;
+        let stored = self.control().await?;
         let params =
             with_pause(self.now(), &stored.stored_pause(pause)).with("by", by).with("reason", reason);
         self.write(control::PAUSE, &params, false).await.map_err(failed)?;
@@ -162,7 +155,7 @@ impl OutboxOperator for SeaOrmStore {
     }
 
     async fn resume(&self, pause: &Pause) -> Result<bool, OperateError> {
-        let stored = self.control(None).await?;
+        let stored = self.control().await?;
         let mut ended = 0;
         for pause in stored.pauses_like(pause).map(|entry| &entry.pause).collect::<Vec<_>>() {
             let params = with_pause(Params::default(), pause);

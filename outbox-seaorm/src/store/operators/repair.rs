@@ -15,11 +15,10 @@ use crate::{
         finishing::effects,
     },
 };
-use chrono::{DateTime, Utc};
 use outbox_core::{
     ErrorClass, MessageId, RowId, Status, StoreError,
     operate::{HandlerState, OperateError, Repair, Repeat},
-    spi::{Consent, Queue, SKIPPED, delivery::Table, shown_as_uncertain},
+    spi::{Consent, Queue, SKIPPED, delivery::Table, moved_test_time, shown_as_uncertain},
 };
 use sea_orm::{ConnectionTrait, DbErr, QueryResult};
 use serde_json::json;
@@ -74,10 +73,9 @@ pub(super) async fn repair_batch(
     store: &SeaOrmStore,
     repair: Repair<'_>,
     ids: &[RowId],
-    now: Option<DateTime<Utc>>,
 ) -> Result<Results, StoreError> {
     let Some(table) = ids.first().copied().map(Table::of) else { return Ok(Vec::new()) };
-    let store = &*store.view(table, now.or(store.pinned));
+    let store = &*store.of(table);
     let ids: &[_] = &ids.iter().map(|id| table.id(*id)).collect::<Vec<_>>();
     let attempt = || async move {
         // The wait for a row is short, because the transaction keeps claims from its lanes meanwhile.
@@ -180,7 +178,7 @@ impl SeaOrmStore {
         reason: Param,
     ) -> Result<(), DbErr> {
         // An operator needs no privilege for these columns, whose defaults are the database's time.
-        let (columns, times) = match self.pinned() {
+        let (columns, times) = match moved_test_time() {
             Some(_) => (", created_at, available_at, turn_at", ", :now, :now, :now"),
             None => ("", ""),
         };

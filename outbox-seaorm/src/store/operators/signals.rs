@@ -30,14 +30,10 @@ const EVENTS_PER_QUERY: usize = 100;
 
 type ByEvent = BTreeMap<(String, u16), EventSignals>;
 
-pub(crate) async fn signals(
-    store: &SeaOrmStore,
-    now: Option<DateTime<Utc>>,
-    limit: u32,
-) -> Result<Signals, StoreError> {
+pub(crate) async fn signals(store: &SeaOrmStore, limit: u32) -> Result<Signals, StoreError> {
     let failed = |error| store_error("read the signals", error);
-    let at = clock(store, now).await.map_err(failed)?;
-    let control = store.control(Some(at)).await?;
+    let at = clock(store).await.map_err(failed)?;
+    let control = store.control().await?;
     let mut failing = Vec::new();
     let mut has_all = true;
     let found: Result<_, DbErr> = async {

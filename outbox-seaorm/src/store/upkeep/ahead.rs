@@ -5,7 +5,6 @@ use crate::{
     sql::template::{Param, Params},
     store::{SeaOrmStore, claiming::turns::try_lock_rows, operators::signals::unfinished_events},
 };
-use chrono::{DateTime, Utc};
 use outbox_core::{
     EventName, RowId,
     spi::{CLOCK_TOLERANCE, delivery::Table},
@@ -37,9 +36,9 @@ const MAKE_DUE: &str = "UPDATE {outbox}{by_id}
 
 /// Returns some rows that were stored while the database's clock was wrongly set to the future, all from one table. The
 /// scan is bounded, so it misses rows behind many other future rows of their event type.
-pub(crate) async fn find(store: &SeaOrmStore, now: Option<DateTime<Utc>>) -> Result<Vec<RowId>, DbErr> {
+pub(crate) async fn find(store: &SeaOrmStore) -> Result<Vec<RowId>, DbErr> {
     for table in Table::ALL {
-        let store = store.view(table, now);
+        let store = store.of(table);
         let events = Vec::from_iter(unfinished_events(&store).await?);
         for events in events.chunks(EVENTS_PER_QUERY) {
             let each = events.iter().flat_map(|event| [0, 1].map(|ordered| params(&store, event, ordered)));
@@ -70,7 +69,7 @@ fn params(store: &SeaOrmStore, event: &EventName, ordered: i32) -> Params {
 }
 
 pub(in crate::store) async fn correct_due_times(store: &SeaOrmStore) -> Result<u64, DbErr> {
-    let found = find(store, store.pinned).await?;
+    let found = find(store).await?;
     let Some(table) = found.first().copied().map(Table::of) else { return Ok(0) };
     let store = store.of(table);
     let mut free = BTreeSet::new();

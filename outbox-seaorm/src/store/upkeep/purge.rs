@@ -114,7 +114,7 @@ pub(in crate::store) async fn all(
 }
 
 async fn now(store: &SeaOrmStore) -> Result<DateTime<Utc>, StoreError> {
-    clock(store, store.pinned).await.map_err(failed)
+    clock(store).await.map_err(failed)
 }
 
 async fn without_archive(
@@ -308,13 +308,12 @@ fn times_of(rows: &[QueryResult]) -> Result<Vec<DateTime<Utc>>, DbErr> {
 
 impl SeaOrmStore {
     pub(crate) async fn count_purgeable(&self, purge: &Purge) -> Result<u64, StoreError> {
-        let store = self.at(purge.now);
-        let mut found = store.count_old(purge).await?;
+        let mut found = self.count_old(purge).await?;
         if let Some(rest) = rest(purge, found) {
-            found += store.of(Table::Deliveries).count_old(&rest).await?;
+            found += self.of(Table::Deliveries).count_old(&rest).await?;
         }
         if let Some(rest) = rest(purge, found).filter(|rest| rest.target == PurgeTarget::History) {
-            found += effects::old(&store, &rest, DateTime::UNIX_EPOCH).await.map_err(failed)?.len() as u64;
+            found += effects::old(self, &rest, DateTime::UNIX_EPOCH).await.map_err(failed)?.len() as u64;
         }
         Ok(found)
     }

@@ -36,7 +36,7 @@ fn orders_are_down() -> Router {
 async fn crash_with_an_order(store: &MemoryStore, lease: Duration) -> LeaseToken {
     let routes = [route::<OrderPlaced>()];
     let token = LeaseToken::new();
-    let request = ClaimRequest { token, lease, routes: &routes, ..request(1, None) };
+    let request = ClaimRequest { token, lease, routes: &routes, ..request(1) };
     assert_eq!(store.claim(&request).await.unwrap().rows.len(), 1);
     token
 }

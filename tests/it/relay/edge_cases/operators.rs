@@ -8,7 +8,7 @@ use outbox_seaorm::{
     doctor::{DoctorOptions, examine},
 };
 use outbox_tests::{
-    conformance::{at, claim, mark},
+    conformance::{When, at, claim, mark},
     database::TestDatabase,
     events::{OrderPlaced, placed, placed_many},
     for_each_database,
@@ -37,7 +37,7 @@ async fn time_spans_of_any_length_work_in_purges_and_lists(database: &TestDataba
     for older_than in AGES {
         assert_eq!(Inbox::default().purge(&database.db, older_than).await.unwrap(), 0, "{older_than:?}");
         for target in [PurgeTarget::Dispatched, PurgeTarget::Resolved, PurgeTarget::History] {
-            let purge = Purge { target, older_than, limit: 10, now: None };
+            let purge = Purge { target, older_than, limit: 10 };
             let store = SeaOrmStore::new(database.db.clone());
             assert_eq!(store.purgeable(&purge).await.unwrap(), 0, "{target:?} older than {older_than:?}");
         }
@@ -54,12 +54,12 @@ async fn spans(subject: &impl Subject) {
     let (token, rows) = claim(subject, 2, at(0)).await;
     mark(subject, token, &rows[..1], &Transition::Dispatched, at(0)).await;
     mark(subject, token, &rows[1..], &dead(), at(0)).await;
-    subject.store().skip_at(rows[1].id, "ann", None, at(0)).await.unwrap();
+    subject.store().skip(rows[1].id, "ann", None).at(0).await.unwrap();
     for older_than in AGES {
         for target in [PurgeTarget::Dispatched, PurgeTarget::Resolved, PurgeTarget::History] {
             for now in [None, at(10)] {
-                let purge = Purge { target, older_than, limit: 10, now };
-                let purged = subject.store().purge(&purge).await;
+                let purge = Purge { target, older_than, limit: 10 };
+                let purged = subject.store().purge(&purge).when(now).await;
                 assert_eq!(purged.unwrap().rows, 0, "{target:?} older than {older_than:?}");
             }
         }
@@ -193,7 +193,6 @@ async fn the_same_difference_between_many_relays_is_reported_once(database: &Tes
             proceed,
             lasts: Duration::from_hours(1),
             is_new: true,
-            now: None,
         };
         store.announce(&announcement).await.unwrap();
     }
@@ -214,7 +213,6 @@ async fn rows_of_a_paused_handler_are_not_late(database: &TestDatabase) {
     let subject = Sql::new(database);
     let mut options = DoctorOptions::default();
     options.clock_skew = Duration::from_hours(24 * 365 * 50);
-    options.now = at(301);
     let announce = async |ids: &[&str]| {
         let ids: BTreeSet<_> = ids.iter().map(|id| (*id).to_owned()).collect();
         let handlers = [(OrderPlaced::NAME, ids)].into();
@@ -228,15 +226,14 @@ async fn rows_of_a_paused_handler_are_not_late(database: &TestDatabase) {
             proceed: &[],
             lasts,
             is_new: true,
-            now: at(0),
         };
-        subject.store().announce(&announcement).await.unwrap();
+        subject.store().announce(&announcement).at(0).await.unwrap();
     };
     announce(&["mail.confirm"]).await;
     subject.append(&placed_many(2)).await;
     subject.store().pause(&Pause::Handler("mail.confirm".into()), "ann", None).await.unwrap();
     let codes = async || -> Vec<_> {
-        let found = examine(subject.store(), &options).await.unwrap().findings;
+        let found = examine(subject.store(), &options).at(301).await.unwrap().findings;
         found.iter().map(|finding| finding.code).collect()
     };
     assert_eq!(codes().await, ["paused"], "rows of a paused handler aren't late");

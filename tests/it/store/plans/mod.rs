@@ -231,7 +231,7 @@ async fn a_backlog_is_not_scanned_with_plans_for_an_empty_table(database: &TestD
     let subject = Sql::new(database);
     freeze_statistics(database).await;
     let relay = connect(&database.url, 1).await;
-    let (store, request) = (SeaOrmStore::new(relay.clone()), request(100, None));
+    let (store, request) = (SeaOrmStore::new(relay.clone()), request(100));
     store.check().await.unwrap();
     let claim_and_mark = async || {
         assert_eq!(store.recover(&request, BESIDE).await.unwrap().rows, []);
@@ -243,7 +243,7 @@ async fn a_backlog_is_not_scanned_with_plans_for_an_empty_table(database: &TestD
             transition: Transition::Dispatched,
             is_replay: false,
         };
-        store.mark(&claimed.iter().map(dispatched).collect::<Vec<_>>(), None).await.unwrap();
+        store.mark(&claimed.iter().map(dispatched).collect::<Vec<_>>()).await.unwrap();
         claimed.len()
     };
     let keyed = |rows: i32| {

@@ -3,7 +3,7 @@ use outbox_core::{
     OutboxRow, PassReport, Relay, RelayConfig, ResultExt, RouterBuilder, handler,
     testing::{HistoryEntry, MemoryStore},
 };
-use outbox_tests::{conformance::at, events::OrderPlaced};
+use outbox_tests::{conformance::When, events::OrderPlaced};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::sync::{
@@ -86,7 +86,7 @@ impl Trial {
     }
 
     async fn pass(&self, seconds: i64) -> PassReport {
-        self.relay.pass_at(at(seconds)).await.unwrap()
+        self.relay.pass().at(seconds).await.unwrap()
     }
 
     fn row(&self) -> OutboxRow {

@@ -7,6 +7,7 @@ use outbox_core::{
 use outbox_seaorm::SeaOrmStore;
 use outbox_tests::{
     command::outbox,
+    conformance::When,
     database::TestDatabase,
     events::{CodeRequested, OrderPlaced, placed, placed_many},
     for_each_database,
@@ -106,7 +107,7 @@ async fn crash(subject: &impl Subject, provider: &Provider) {
         _ = relay.pass() => unreachable!("the call hangs"),
         () = until("it is called", || async { provider.calls() == 1 }) => {}
     }
-    subject.store().release_at(id, Some(chrono::Utc::now() + Duration::from_hours(1))).await.unwrap();
+    subject.store().release(id).when(chrono::Utc::now() + Duration::from_hours(1)).await.unwrap();
 }
 
 async fn each_end_of_a_call(subject: &impl Subject) {
@@ -177,11 +178,14 @@ async fn records_are_shown_and_purged_with_the_history(database: &TestDatabase) 
     let now = Some(chrono::Utc::now() + Duration::from_hours(1));
     let (store, purge) = (
         SeaOrmStore::new(database.db.clone()),
-        Purge { target: PurgeTarget::History, older_than: Duration::ZERO, limit: 10, now },
+        Purge { target: PurgeTarget::History, older_than: Duration::ZERO, limit: 10 },
     );
-    assert_eq!(store.purge(&purge).await.unwrap().rows, 0, "a catch-up could repeat the call");
-    store.purge(&Purge { target: PurgeTarget::Dispatched, ..purge }).await.unwrap();
-    assert_eq!((store.purgeable(&purge).await.unwrap(), store.purge(&purge).await.unwrap().rows), (1, 1));
+    assert_eq!(store.purge(&purge).when(now).await.unwrap().rows, 0, "a catch-up could repeat the call");
+    store.purge(&Purge { target: PurgeTarget::Dispatched, ..purge }).when(now).await.unwrap();
+    assert_eq!(
+        (store.purgeable(&purge).when(now).await.unwrap(), store.purge(&purge).when(now).await.unwrap().rows),
+        (1, 1)
+    );
     assert_eq!(
         (
             database.count("outbox_effects").await,

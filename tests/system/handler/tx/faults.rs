@@ -1,6 +1,8 @@
 use super::*;
 use outbox_core::{MessageContext, Status};
-use outbox_tests::{database::connect, for_each_database, proxy::Proxy, running::Running, wait::until};
+use outbox_tests::{
+    conformance::When, database::connect, for_each_database, proxy::Proxy, running::Running, wait::until,
+};
 use sea_orm::TransactionTrait;
 use std::sync::{
     Arc,
@@ -115,7 +117,7 @@ async fn a_handler_that_lost_its_lease_is_rolled_back(database: &TestDatabase) {
     let row = effects.row(&order).await;
     assert!(row.progress.is_empty() && row.last_error.is_none(), "the row belongs to another relay: {row:?}");
     let later = chrono::Utc::now() + Duration::from_hours(1);
-    assert_eq!(effects.relay(steal).pass_at(Some(later)).await.unwrap().dispatched, 1);
+    assert_eq!(effects.relay(steal).pass().when(later).await.unwrap().dispatched, 1);
     assert_eq!(effects.count().await, 1);
 }
 
@@ -143,7 +145,7 @@ async fn a_message_handled_by_two_relays_has_one_effect(database: &TestDatabase)
         let recover = async {
             until("the first has claimed", || async { effects.row(&order).await.status == Status::Claimed })
                 .await;
-            second.pass_at(Some(later)).await.unwrap()
+            second.pass().when(later).await.unwrap()
         };
         let (first, second) = tokio::join!(first.pass(), recover);
         assert_eq!((first.unwrap().lost, second.dispatched, second.lost), (1, 1, 0));

@@ -2,6 +2,7 @@ use super::*;
 use outbox_core::{Call, FromMessage, MessageContext, OutboxStore, State, Status};
 use outbox_seaorm::{TableNames, append};
 use outbox_tests::{
+    conformance::When,
     database::{Backend, connect, count as count_rows},
     entities::Order,
     events::{OrderShipped, placed_many},
@@ -79,7 +80,7 @@ async fn a_finished_handler_does_not_run_again_after_a_crash(database: &TestData
     let relay =
         effects.relay(|_: OrderPlaced, _: Tx| async { Fine::Err(HandlerError::terminal("it ran again")) });
     let later = chrono::Utc::now() + Duration::from_mins(1);
-    let report = relay.pass_at(Some(later)).await.unwrap();
+    let report = relay.pass().when(later).await.unwrap();
     assert_eq!((report.recovered, report.dispatched), (1, 1));
     assert_eq!((effects.row(&order).await.status, effects.count().await), (Status::Dispatched, 1));
 }

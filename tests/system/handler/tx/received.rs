@@ -6,7 +6,7 @@ use outbox_core::{
     publish::{Outgoing, Publisher},
     testing::{MemoryBroker, MemoryStore},
 };
-use outbox_tests::{for_each_database, wait::until};
+use outbox_tests::{conformance::When, for_each_database, wait::until};
 
 for_each_database!(a_copy_is_recognised_although_rows_are_deleted_at_once);
 
@@ -56,8 +56,8 @@ async fn a_copy_is_recognised_although_rows_are_deleted_at_once(database: &TestD
     let own = "INSERT INTO outbox_inbox (consumer, message_id) SELECT 'own', message_id FROM outbox_inbox";
     let records = database.db.execute_unprepared(own).await.unwrap().rows_affected();
     let now = Some(chrono::Utc::now() + Duration::from_hours(1));
-    let purge = Purge { target: PurgeTarget::History, older_than: Duration::ZERO, limit: 100, now };
-    assert_eq!((records, store.purge(&purge).await.unwrap().rows), (18, 18));
+    let purge = Purge { target: PurgeTarget::History, older_than: Duration::ZERO, limit: 100 };
+    assert_eq!((records, store.purge(&purge).when(now).await.unwrap().rows), (18, 18));
     assert_eq!(database.count("outbox_inbox WHERE consumer = 'own'").await, 18);
 }
 

@@ -201,7 +201,7 @@ async fn a_purge_waits_for_another_one(database: &TestDatabase) {
 async fn pause_and_resume(database: &TestDatabase) {
     let store = Sql::new(database).store().clone();
     outbox(database, &["pause", "--all"]).await.failed(1, "add --yes");
-    assert_eq!(store.control(None).await.unwrap().pauses, []);
+    assert_eq!(store.control().await.unwrap().pauses, []);
     for (flags, pause) in [
         (&["--all"][..], Pause::All),
         (&["--event", "orders.order-placed"], Pause::Event("orders.order-placed".into())),
@@ -209,7 +209,7 @@ async fn pause_and_resume(database: &TestDatabase) {
     ] {
         let with = |verb: &'static str, more: &[&'static str]| [&[verb], flags, more].concat();
         outbox(database, &with("pause", &["--by", "ann", "--reason", "a flood", "--yes"])).await.success();
-        let [entry] = &store.control(None).await.unwrap().pauses[..] else { panic!("one pause") };
+        let [entry] = &store.control().await.unwrap().pauses[..] else { panic!("one pause") };
         assert_eq!((&entry.pause, &*entry.by, entry.reason.as_deref()), (&pause, "ann", Some("a flood")));
         let status = outbox(database, &["status"]).await.success();
         assert!(status.out.contains(&pause.to_string()) && status.out.contains("a flood"), "{status:?}");
@@ -234,7 +234,6 @@ async fn pausing_an_unknown_name_prints_a_warning(database: &TestDatabase) {
         proceed: &[],
         lasts,
         is_new: true,
-        now: None,
     };
     Sql::new(database).store().announce(&announcement).await.unwrap();
     for (flag, name, is_known) in [
@@ -254,12 +253,12 @@ async fn pausing_an_unknown_name_prints_a_warning(database: &TestDatabase) {
 async fn a_program_that_was_removed_is_forgotten(database: &TestDatabase) {
     let subject = Sql::new(database);
     run_program(subject.store(), "worker", "search.index").await;
-    assert_eq!(subject.store().control(None).await.unwrap().away().count(), 1);
+    assert_eq!(subject.store().control().await.unwrap().away().count(), 1);
     outbox(database, &["forget", "wroker"]).await.failed(1, "did you mean \"worker\"?");
     outbox(database, &["forget", "worker", "--yes"]).await.failed(1, "only worker has search.index;");
-    assert_eq!(subject.store().control(None).await.unwrap().subscribed().count(), 1);
+    assert_eq!(subject.store().control().await.unwrap().subscribed().count(), 1);
     outbox(database, &["forget", "worker", "--retire"]).await.success();
-    assert_eq!(subject.store().control(None).await.unwrap().away().count(), 0);
+    assert_eq!(subject.store().control().await.unwrap().away().count(), 0);
     outbox(database, &["forget", "worker"]).await.failed(1, "no relay of a program \"worker\" has run");
 }
 

@@ -135,7 +135,6 @@ async fn a_catch_up_names_an_event_that_was_stored_during_the_registration() {
         schedules: &[],
         lasts: Duration::from_hours(1),
         is_new: true,
-        now: None,
     };
     store.announce(&old).await.unwrap();
     let (other, once) = (store.clone(), Once::new());
@@ -159,7 +158,7 @@ async fn a_catch_up_names_an_event_that_was_stored_during_the_registration() {
     request.dry_run = true;
     let repeats = store.catch_up(&request, "ann", None).await.unwrap().repeats.count;
     // Without an earlier event, the command prints no `--until`.
-    let registry = json!(store.control(None).await.unwrap().registry);
+    let registry = json!(store.control().await.unwrap().registry);
     let since = &registry["sales.count"]["events"][OrderPlaced::EVENT_TYPE]["since"]["1"];
     let since: chrono::DateTime<chrono::Utc> = since.as_str().unwrap().parse().unwrap();
     request.until = Some(since - chrono::TimeDelta::microseconds(1));

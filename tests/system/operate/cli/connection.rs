@@ -100,11 +100,11 @@ async fn every_command_uses_schema_and_prefix(database: &TestDatabase) {
     let envelopes = [placed(1), placed(2)];
     tables.outbox().append_envelopes(&tx, &envelopes).await.unwrap();
     tx.commit().await.unwrap();
-    let claim = request(1, None);
+    let claim = request(1);
     let claimed = store.claim(&claim).await.unwrap().rows;
     let transition = dead(ErrorClass::Timeout);
     store
-        .mark(&[Mark { id: claimed[0].id, token: claim.token, transition, is_replay: false }], None)
+        .mark(&[Mark { id: claimed[0].id, token: claim.token, transition, is_replay: false }])
         .await
         .unwrap();
     let id = claimed[0].id.to_string();

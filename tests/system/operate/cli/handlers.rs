@@ -131,7 +131,7 @@ async fn a_misspelled_handler_is_answered_with_the_nearest_one(database: &TestDa
 
 async fn a_renamed_handler_is_paused_under_its_stored_id(database: &TestDatabase) {
     handed_over(database).await;
-    let stored = async || SeaOrmStore::new(database.db.clone()).control(None).await.unwrap().pauses;
+    let stored = async || SeaOrmStore::new(database.db.clone()).control().await.unwrap().pauses;
     let paused = outbox(database, &["pause", "--handler", "mail.send"]).await.success();
     assert!(!paused.out.contains("warning"), "{paused:?}");
     assert_eq!(stored().await[0].pause, Pause::Handler("mail.old".to_owned()));

@@ -40,7 +40,6 @@ async fn fixture(database: &TestDatabase) -> (String, String, Envelope) {
         proceed: &[],
         lasts,
         is_new: true,
-        now: None,
     };
     subject.store().announce(&announcement).await.unwrap();
     let id = dead_order(&subject, ErrorClass::Timeout).await;

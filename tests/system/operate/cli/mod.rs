@@ -62,7 +62,6 @@ async fn delivered_order(subject: &Sql) {
         proceed: &[],
         lasts: Duration::from_hours(1),
         is_new: true,
-        now: None,
     };
     subject.store().announce(&announcement).await.unwrap();
     subject.append(&[placed(1)]).await;

@@ -40,7 +40,7 @@ async fn fixture(database: &TestDatabase) {
     dead_letter(&subject, placed(1), ErrorClass::Timeout).await;
     let of_order = |n| placed(n).with_ordering_key("order 7");
     subject.append(&[of_order(2), of_order(3)]).await;
-    let claim = request(1, None);
+    let claim = request(1);
     let found = subject.store().claim_ordered(&claim, BESIDE).await.unwrap();
     mark(&subject, claim.token, &found.rows, &dead(ErrorClass::Terminal), None).await;
     // The relay sees that the key is blocked.

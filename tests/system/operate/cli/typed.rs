@@ -96,15 +96,7 @@ async fn databases_have_several_names() {
 async fn a_pattern_pauses_what_it_matches(database: &TestDatabase) {
     let subject = Sql::new(database);
     let current = async || -> Vec<_> {
-        subject
-            .store()
-            .control(None)
-            .await
-            .unwrap()
-            .pauses
-            .iter()
-            .map(|entry| entry.pause.to_string())
-            .collect()
+        subject.store().control().await.unwrap().pauses.iter().map(|entry| entry.pause.to_string()).collect()
     };
     outbox(database, &["pause", "--event", "orders.*"])
         .await

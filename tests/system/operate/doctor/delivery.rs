@@ -1,4 +1,4 @@
-use super::{announce, codes, look, of_code, only, pinned};
+use super::{announce, codes, look, of_code, only, years_ahead};
 use outbox_core::{
     Envelope, ErrorClass, MessageId, OutboxEvent, OutboxOperator, OutboxStore, RowId, Scheduled,
     operate::{Pause, Progress},
@@ -6,7 +6,7 @@ use outbox_core::{
 };
 use outbox_seaorm::doctor::{DoctorOptions, Severity};
 use outbox_tests::{
-    conformance::{self, BESIDE, at, claim, mark, request},
+    conformance::{self, BESIDE, When, at, claim, mark, request},
     database::TestDatabase,
     events::{OrderPlaced, placed, placed_many},
     for_each_database,
@@ -42,20 +42,20 @@ async fn waiting_rows_without_a_live_relay_are_reported(database: &TestDatabase)
     let subject = Sql::new(database);
     let later = Scheduled::at(at(86_400).unwrap(), OrderPlaced { order_id: 1, total_cents: 1 });
     subject.append(&[Envelope::new(&later).unwrap()]).await;
-    assert_eq!(look(database, &pinned(0)).await.findings, [], "nothing is due");
+    assert_eq!(look(database, &years_ahead()).at(0).await.findings, [], "nothing is due");
     subject.append(&placed_many(2)).await;
-    let diagnosis = look(database, &pinned(0)).await;
+    let diagnosis = look(database, &years_ahead()).at(0).await;
     let finding = only(&diagnosis, "no-relay");
     assert_eq!((finding.severity, &*finding.what), (Severity::Error, "no relay is running; rows waiting: 2"));
     announce(database, "one", &["a.b"], &[]).await;
-    assert_eq!(look(database, &pinned(0)).await.findings, []);
+    assert_eq!(look(database, &years_ahead()).at(0).await.findings, []);
     // The announcement is valid for a year.
-    assert_eq!(codes(&look(database, &pinned(2 * 365 * 86_400)).await), ["no-relay"]);
+    assert_eq!(codes(&look(database, &years_ahead()).at(2 * 365 * 86_400).await), ["no-relay"]);
 }
 
 /// Options with the default delay of late rows.
-fn minutes(second: i64) -> DoctorOptions {
-    let mut options = pinned(second);
+fn minutes() -> DoctorOptions {
+    let mut options = years_ahead();
     options.late = DoctorOptions::default().late;
     options
 }
@@ -67,8 +67,8 @@ async fn rows_that_stay_due_despite_live_relays_are_reported(database: &TestData
     let later = Transition::Retry { delay: std::time::Duration::ZERO, outcome: AttemptOutcome::default() };
     let (token, rows) = claim(&subject, 2, at(0)).await;
     mark(&subject, token, &rows, &later, at(0)).await;
-    assert_eq!(look(database, &minutes(60)).await.findings, [], "a minute is allowed");
-    let diagnosis = look(database, &minutes(61)).await;
+    assert_eq!(look(database, &minutes()).at(60).await.findings, [], "a minute is allowed");
+    let diagnosis = look(database, &minutes()).at(61).await;
     let finding = only(&diagnosis, "late");
     assert_eq!(
         finding.what,
@@ -82,7 +82,7 @@ async fn rows_that_stay_due_despite_live_relays_are_reported(database: &TestData
     let outcome = AttemptOutcome::new(Progress::new(), vec![failed]);
     mark(&subject, token, &rows, &Transition::Wait { delay: std::time::Duration::ZERO, outcome }, at(0))
         .await;
-    let diagnosis = look(database, &minutes(61)).await;
+    let diagnosis = look(database, &minutes()).at(61).await;
     let finding = only(&diagnosis, "late");
     assert!(
         finding.what.ends_with("; last error: orders.publish: no connection to the broker"),
@@ -90,7 +90,7 @@ async fn rows_that_stay_due_despite_live_relays_are_reported(database: &TestData
     );
     assert!(finding.fix.starts_with("fix what the error names"), "a restart doesn't help: {finding:?}");
     subject.store().pause(&Pause::Event(OrderPlaced::EVENT_TYPE.into()), "ann", None).await.unwrap();
-    assert_eq!(codes(&look(database, &minutes(301)).await), ["paused"], "paused rows are not late");
+    assert_eq!(codes(&look(database, &minutes()).at(301).await), ["paused"], "paused rows are not late");
 }
 
 async fn an_old_failure_is_not_the_reason_why_rows_wait(database: &TestDatabase) {
@@ -104,11 +104,11 @@ async fn an_old_failure_is_not_the_reason_why_rows_wait(database: &TestDatabase)
     mark(&subject, token, &rows, &Transition::Retry { delay: std::time::Duration::ZERO, outcome }, at(0))
         .await;
     assert_eq!(
-        codes(&look(database, &minutes(119)).await),
+        codes(&look(database, &minutes()).at(119).await),
         ["handler-failing"],
         "it may wait for the handler"
     );
-    let diagnosis = look(database, &minutes(120)).await;
+    let diagnosis = look(database, &minutes()).at(120).await;
     let late = of_code(&diagnosis, "late");
     assert!(late[0].fix.starts_with("check the logs of the relays"), "{late:?}");
 }
@@ -118,13 +118,13 @@ async fn events_that_no_live_relay_reads_are_reported(database: &TestDatabase) {
     announce(database, "one", &["a.b"], &[]).await;
     let next = Envelope::stored(MessageId::new(), OrderPlaced::EVENT_TYPE.into(), 2, "{}".into());
     subject.append(&[next]).await;
-    let diagnosis = look(database, &pinned(1_000)).await;
+    let diagnosis = look(database, &years_ahead()).at(1_000).await;
     let finding = only(&diagnosis, "event-unroutable");
     assert_eq!(finding.what, "no running relay handles orders.order-placed.v2; rows waiting: 1");
     assert!(finding.fix.ends_with("`outbox list --live --event orders.order-placed.v2`"), "{finding:?}");
     run_program(subject.store(), "old worker", "search.index").await;
     subject.append(&[placed(1)]).await;
-    let diagnosis = look(database, &pinned(1_000)).await;
+    let diagnosis = look(database, &years_ahead()).at(1_000).await;
     let [first, _] = &diagnosis.findings[..] else { panic!("{diagnosis:?}") };
     assert_eq!(first.what, "no running relay has all handlers of orders.order-placed.v1; rows waiting: 1");
     assert!(first.fix.contains("`outbox forget 'old worker'`"), "{first:?}");
@@ -134,7 +134,7 @@ async fn events_that_no_live_relay_reads_are_reported(database: &TestDatabase) {
 async fn relays_with_different_handlers_for_one_event_are_reported(database: &TestDatabase) {
     announce(database, "one", &["a.b"], &[]).await;
     announce(database, "two", &["a.b", "a.c"], &[]).await;
-    let diagnosis = look(database, &pinned(0)).await;
+    let diagnosis = look(database, &years_ahead()).at(0).await;
     let finding = only(&diagnosis, "handlers-differ");
     assert_eq!(finding.severity, Severity::Warning);
     assert_eq!(
@@ -142,16 +142,16 @@ async fn relays_with_different_handlers_for_one_event_are_reported(database: &Te
         "orders.order-placed.v1 has different handlers: [a.b] in relay one, [a.b, a.c] in relay two"
     );
     announce(database, "two", &["a.c"], &[]).await;
-    let diagnosis = look(database, &pinned(0)).await;
+    let diagnosis = look(database, &years_ahead()).at(0).await;
     assert!(only(&diagnosis, "handlers-differ").why.contains("hands the others over"), "none has both");
     announce(database, "two", &["a.b"], &[OrderPlaced::EVENT_TYPE]).await;
-    let diagnosis = look(database, &pinned(0)).await;
+    let diagnosis = look(database, &years_ahead()).at(0).await;
     assert_eq!(
         only(&diagnosis, "on-dead-differs").what,
         "orders.order-placed.v1 has `on_dead = proceed` in relay two but not in relay one"
     );
     announce(database, "two", &["a.b"], &[]).await;
-    assert_eq!(look(database, &pinned(0)).await.findings, []);
+    assert_eq!(look(database, &years_ahead()).at(0).await.findings, []);
 }
 
 async fn dead_letters_are_reported_until_they_are_replayed_or_skipped(database: &TestDatabase) {
@@ -160,7 +160,7 @@ async fn dead_letters_are_reported_until_they_are_replayed_or_skipped(database: 
     let first = dead_letter(&subject, ErrorClass::Timeout).await;
     let second = dead_letter(&subject, ErrorClass::Terminal).await;
     dead_letter(&subject, ErrorClass::Terminal).await;
-    let diagnosis = look(database, &pinned(0)).await;
+    let diagnosis = look(database, &years_ahead()).at(0).await;
     assert_eq!(codes(&diagnosis), ["dead-letters", "dead-letters"]);
     let messages: Vec<_> = diagnosis.findings.iter().map(|finding| &*finding.what).collect();
     assert!(
@@ -182,11 +182,11 @@ async fn dead_letters_are_reported_until_they_are_replayed_or_skipped(database: 
     let classes: Vec<_> = diagnosis.findings.iter().map(|finding| finding.subject.class).collect();
     assert_eq!(classes, [Some(ErrorClass::Terminal), Some(ErrorClass::Timeout)]);
     subject.store().replay(first, "ann", None).await.unwrap();
-    subject.store().skip_at(second, "ann", None, at(0)).await.unwrap();
-    let diagnosis = look(database, &pinned(0)).await;
+    subject.store().skip(second, "ann", None).at(0).await.unwrap();
+    let diagnosis = look(database, &years_ahead()).at(0).await;
     assert!(only(&diagnosis, "dead-letters").what.contains("class terminal: 1;"), "{diagnosis:?}");
     dead_letter(&subject, ErrorClass::Uncertain).await;
-    let diagnosis = look(database, &pinned(0)).await;
+    let diagnosis = look(database, &years_ahead()).at(0).await;
     let checked =
         diagnosis.findings.iter().filter(|finding| finding.fix.contains("check in the other system"));
     let classes: Vec<_> = checked.map(|finding| finding.subject.class).collect();
@@ -198,11 +198,11 @@ async fn blocked_keys_are_reported_together_with_one_command(database: &TestData
     announce(database, "one", &["a.b"], &[]).await;
     let rows = [(1, "k"), (2, "k"), (3, "l"), (4, "l"), (5, "alone")];
     let ids = subject.append(&rows.map(|(n, key)| placed(n).with_ordering_key(key))).await;
-    let claim = request(3, at(0));
-    let heads = subject.store().claim_ordered(&claim, BESIDE).await.unwrap().rows;
+    let claim = request(3);
+    let heads = subject.store().claim_ordered(&claim, BESIDE).at(0).await.unwrap().rows;
     assert_eq!(conformance::ids(&heads), [ids[0], ids[2], ids[4]]);
     mark(&subject, claim.token, &heads, &dead(ErrorClass::Terminal), at(0)).await;
-    let diagnosis = look(database, &pinned(10)).await;
+    let diagnosis = look(database, &years_ahead()).at(10).await;
     assert_eq!(codes(&diagnosis), ["key-blocked", "dead-letters"], "errors come first");
     let finding = of_code(&diagnosis, "key-blocked")[0];
     assert_eq!(
@@ -219,10 +219,10 @@ async fn blocked_keys_are_reported_together_with_one_command(database: &TestData
         (&Some(OrderPlaced::NAME), &[ids[0], ids[2]][..])
     );
     for id in [ids[0], ids[4]] {
-        subject.store().skip_at(id, "ann", None, at(10)).await.unwrap();
+        subject.store().skip(id, "ann", None).at(10).await.unwrap();
     }
     subject.store().replay(ids[2], "ann", None).await.unwrap();
-    assert_eq!(look(database, &pinned(10)).await.findings, [], "a replay needs no second one");
+    assert_eq!(look(database, &years_ahead()).at(10).await.findings, [], "a replay needs no second one");
 }
 
 async fn expired_leases_are_reported_with_a_command_that_releases_them(database: &TestDatabase) {
@@ -231,11 +231,11 @@ async fn expired_leases_are_reported_with_a_command_that_releases_them(database:
     let ids = subject.append(&placed_many(2)).await;
     claim(&subject, 2, at(0)).await;
     assert_eq!(
-        look(database, &pinned(119)).await.findings,
+        look(database, &years_ahead()).at(119).await.findings,
         [],
         "one minute for the lease, one for the recovery"
     );
-    let diagnosis = look(database, &pinned(120)).await;
+    let diagnosis = look(database, &years_ahead()).at(120).await;
     let finding = only(&diagnosis, "orphan-leases");
     assert_eq!(
         finding.what,
@@ -243,9 +243,9 @@ async fn expired_leases_are_reported_with_a_command_that_releases_them(database:
     );
     assert!(finding.fix.ends_with(&format!("`outbox release {} {}`", ids[0], ids[1])), "{finding:?}");
     for id in ids {
-        subject.store().release_at(id, at(120)).await.unwrap();
+        subject.store().release(id).at(120).await.unwrap();
     }
-    assert_eq!(look(database, &pinned(120)).await.findings, []);
+    assert_eq!(look(database, &years_ahead()).at(120).await.findings, []);
 }
 
 async fn pauses_are_reported_with_operator_and_time(database: &TestDatabase) {
@@ -256,7 +256,7 @@ async fn pauses_are_reported_with_operator_and_time(database: &TestDatabase) {
         (Pause::Handler("c.d".into()), "--handler c.d"),
     ] {
         store.pause(&pause, "ann", Some("the shop is shut")).await.unwrap();
-        let diagnosis = look(database, &pinned(0)).await;
+        let diagnosis = look(database, &years_ahead()).at(0).await;
         let finding = only(&diagnosis, "paused");
         assert!(finding.what.starts_with(&format!("{pause} has been paused since 20")), "{finding:?}");
         assert!(finding.what.ends_with("by ann: the shop is shut"), "{finding:?}");

@@ -7,6 +7,7 @@ use outbox_seaorm::{
 };
 use outbox_tests::{
     command::outbox,
+    conformance::When,
     database::TestDatabase,
     for_each_database,
     handed_over::{announce, deliveries, handed_over},
@@ -23,9 +24,9 @@ for_each_database! {
 
 async fn after(database: &TestDatabase, minutes: i64) -> Diagnosis {
     let mut options = DoctorOptions::default();
-    options.now = (minutes > 0).then(|| Utc::now() + TimeDelta::minutes(minutes));
+    let now = (minutes > 0).then(|| Utc::now() + TimeDelta::minutes(minutes));
     (options.clock_skew, options.long_transaction) = (Duration::from_hours(24), Duration::from_hours(24));
-    look(database, &options).await
+    look(database, &options).when(now).await
 }
 
 /// The commands and statements in a text.

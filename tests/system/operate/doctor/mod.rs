@@ -12,7 +12,7 @@ use outbox_seaorm::{
     doctor::{Diagnosis, DoctorOptions, Finding, examine},
 };
 use outbox_tests::{
-    conformance::{at, claim, mark},
+    conformance::{When, at, claim, mark},
     database::TestDatabase,
     events::{placed, placed_many},
     for_each_database,
@@ -25,10 +25,9 @@ for_each_database! {
     a_healthy_outbox_has_no_findings,
 }
 
-/// Options with a fixed time, in seconds of the tests' clock, which is years ahead of the real one.
-fn pinned(second: i64) -> DoctorOptions {
+/// Options for the tests' clock, which is years ahead of the real one.
+fn years_ahead() -> DoctorOptions {
     let mut options = DoctorOptions::default();
-    options.now = at(second);
     options.clock_skew = Duration::from_hours(24 * 365 * 50);
     // Rows are stored with the real time.
     options.late = options.clock_skew * 5;
@@ -75,9 +74,8 @@ async fn announce(database: &TestDatabase, relay: &str, handlers: &[&str], proce
         proceed,
         lasts,
         is_new: true,
-        now: at(0),
     };
-    SeaOrmStore::new(database.db.clone()).announce(&announcement).await.unwrap();
+    SeaOrmStore::new(database.db.clone()).announce(&announcement).at(0).await.unwrap();
 }
 
 async fn a_healthy_outbox_has_no_findings(database: &TestDatabase) {
@@ -87,7 +85,7 @@ async fn a_healthy_outbox_has_no_findings(database: &TestDatabase) {
     subject.append(&placed_many(3)).await;
     let (token, rows) = claim(&subject, 2, at(0)).await;
     mark(&subject, token, &rows[..1], &Transition::Dispatched, at(0)).await;
-    let diagnosis = look(database, &pinned(10)).await;
+    let diagnosis = look(database, &years_ahead()).at(10).await;
     assert_eq!(diagnosis.findings, []);
     assert_eq!(diagnosis.skipped, [], "this login may run all checks");
     assert_eq!(Some(diagnosis.at), at(10));

@@ -1,4 +1,4 @@
-use super::{announce, codes, execute, look, of_code, only, pinned};
+use super::{announce, codes, execute, look, of_code, only, years_ahead};
 use outbox_core::StoreErrorKind;
 use outbox_seaorm::{
     SeaOrmStore,
@@ -6,7 +6,7 @@ use outbox_seaorm::{
     migrate,
 };
 use outbox_tests::{
-    conformance::at,
+    conformance::When,
     database::{Backend, TestDatabase, begin_immediate, connect},
     events::placed_many,
     for_each_database,
@@ -35,14 +35,13 @@ async fn number(db: &DatabaseConnection, sql: &str) -> i64 {
 }
 
 async fn clock_skew_is_reported(database: &TestDatabase) {
-    let mut options = DoctorOptions::default();
-    options.now = at(0);
-    let diagnosis = look(database, &options).await;
+    let options = DoctorOptions::default();
+    let diagnosis = look(database, &options).at(0).await;
     assert!(only(&diagnosis, "clock-skew").what.ends_with("s ahead of this machine's"), "{diagnosis:?}");
-    options.now = Some(chrono::DateTime::UNIX_EPOCH + chrono::TimeDelta::days(365));
-    let diagnosis = look(database, &options).await;
+    let long_ago = chrono::DateTime::UNIX_EPOCH + chrono::TimeDelta::days(365);
+    let diagnosis = look(database, &options).when(long_ago).await;
     assert!(only(&diagnosis, "clock-skew").what.ends_with("s behind this machine's"), "{diagnosis:?}");
-    assert_eq!(look(database, &pinned(0)).await.findings, [], "within the allowed skew");
+    assert_eq!(look(database, &years_ahead()).at(0).await.findings, [], "within the allowed skew");
 }
 
 async fn a_serializable_default_level_is_reported(database: &TestDatabase) {

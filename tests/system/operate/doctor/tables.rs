@@ -1,11 +1,11 @@
-use super::{codes, execute, look, of_code, only, pinned};
+use super::{codes, execute, look, of_code, only, years_ahead};
 use outbox_core::{OutboxStore, OutboxTools, spi::Transition};
 use outbox_seaorm::{
     TableNames,
     doctor::{DoctorOptions, Severity, examine},
 };
 use outbox_tests::{
-    conformance::{at, claim, mark},
+    conformance::{When, at, claim, mark},
     database::{Backend, TestDatabase, connect},
     events::placed_many,
     for_each_database, for_each_empty_database,
@@ -146,30 +146,36 @@ async fn rows_beyond_the_retention_are_reported(database: &TestDatabase) {
     subject.append(&placed_many(3)).await;
     let (token, rows) = claim(&subject, 3, at(0)).await;
     mark(&subject, token, &rows, &Transition::Dispatched, at(0)).await;
-    assert_eq!(look(database, &pinned(8 * DAY)).await.findings, [], "the purge has a day to catch up");
-    let diagnosis = look(database, &pinned(8 * DAY + 1)).await;
+    assert_eq!(
+        look(database, &years_ahead()).at(8 * DAY).await.findings,
+        [],
+        "the purge has a day to catch up"
+    );
+    let diagnosis = look(database, &years_ahead()).at(8 * DAY + 1).await;
     let finding = only(&diagnosis, "purge-behind");
     assert_eq!(
         finding.what,
         "dispatched rows older than the retention of 7d: 3, the oldest from 2040-01-01 00:00:00 UTC"
     );
     assert_eq!(finding.fix, "outbox purge --older-than 7d");
-    let mut shorter = pinned(8 * DAY + 1);
+    let mut shorter = years_ahead();
     shorter.retention = Duration::from_hours(36);
-    assert_eq!(only(&look(database, &shorter).await, "purge-behind").fix, "outbox purge --older-than 36h");
-    let mut longer = pinned(8 * DAY + 1);
+    assert_eq!(
+        only(&look(database, &shorter).at(8 * DAY + 1).await, "purge-behind").fix,
+        "outbox purge --older-than 36h"
+    );
+    let mut longer = years_ahead();
     longer.retention = Duration::from_hours(24 * 30);
-    assert_eq!(look(database, &longer).await.findings, []);
+    assert_eq!(look(database, &longer).at(8 * DAY + 1).await.findings, []);
     let purge = outbox_core::operate::Purge {
         target: outbox_core::operate::PurgeTarget::Dispatched,
         older_than: Duration::from_hours(24 * 7),
         limit: 10,
-        now: at(8 * DAY + 1),
     };
-    assert_eq!(subject.store().purgeable(&purge).await.unwrap(), 3);
-    assert_eq!(subject.store().purge(&purge).await.unwrap().rows, 3);
-    assert_eq!(subject.store().purgeable(&purge).await.unwrap(), 0);
-    assert_eq!(look(database, &pinned(8 * DAY + 1)).await.findings, []);
+    assert_eq!(subject.store().purgeable(&purge).at(8 * DAY + 1).await.unwrap(), 3);
+    assert_eq!(subject.store().purge(&purge).at(8 * DAY + 1).await.unwrap().rows, 3);
+    assert_eq!(subject.store().purgeable(&purge).at(8 * DAY + 1).await.unwrap(), 0);
+    assert_eq!(look(database, &years_ahead()).at(8 * DAY + 1).await.findings, []);
 }
 
 async fn table_and_index_bloat_is_reported(database: &TestDatabase) {

@@ -31,7 +31,6 @@ fn request(world: &World) -> ClaimRequest<'static> {
         routes: &*ROUTES,
         proceed: &[],
         since: None,
-        now: None,
     }
 }
 

@@ -31,5 +31,5 @@ pub(super) async fn unfinished(cx: &Context<'_, impl OutboxTools>) -> CheckResul
             fix,
         ))
     };
-    Ok(cx.store.control(cx.options.now).await?.catch_ups.iter().filter_map(finding).collect())
+    Ok(cx.store.control().await?.catch_ups.iter().filter_map(finding).collect())
 }

@@ -20,7 +20,7 @@ const MAX_LISTED: usize = 20;
 pub(super) async fn check(cx: &Context<'_, impl OutboxTools>, diagnosis: &mut Diagnosis) {
     let mut uncertain = BTreeSet::new();
     let mut is_counted = true;
-    match cx.store.signals_at(Some(cx.at)).await {
+    match cx.store.signals().await {
         Ok(signals) => {
             let problems = DeliveryProblems::find(&signals, cx.options);
             diagnosis.add("rows that wait", waiting(cx, &signals, &problems).await);
@@ -274,7 +274,7 @@ fn failing_handlers(cx: &Context<'_, impl OutboxTools>, outages: &[&Outage]) -> 
 
 /// Finds rows that aren't due yet only because the database's clock was ahead when they were stored.
 async fn stored_ahead(cx: &Context<'_, impl OutboxTools>) -> CheckResult {
-    let mut rows = cx.store.stored_ahead(cx.options.now).await?;
+    let mut rows = cx.store.stored_ahead().await?;
     if rows.is_empty() {
         return Ok(Vec::new());
     }
@@ -303,7 +303,7 @@ async fn blocked(
     is_counted: bool,
 ) -> CheckResult {
     let mut groups: BTreeMap<(bool, EventName), Vec<BlockedKey>> = BTreeMap::new();
-    let keys = cx.store.blocked_keys_at(MAX_KEYS, Some(cx.at)).await?;
+    let keys = cx.store.blocked_keys(MAX_KEYS).await?;
     let is_complete = is_counted && keys.len() < MAX_KEYS as usize;
     for key in keys {
         // Rows in backoff and replays unblock their keys without help. Other checks already report rows that block no

@@ -205,9 +205,6 @@ pub struct DoctorOptions {
     pub bytes: u64,
     /// The number of rows from which the doctor offers an index of aggregates. Default 1,000,000.
     pub large_table: u64,
-    /// Replaces the database's clock in tests.
-    #[doc(hidden)]
-    pub now: Option<DateTime<Utc>>,
 }
 
 impl Default for DoctorOptions {
@@ -221,7 +218,6 @@ impl Default for DoctorOptions {
             dead_versions: 200_000,
             bytes: 256 * 1024 * 1024,
             large_table: 1_000_000,
-            now: None,
         }
     }
 }

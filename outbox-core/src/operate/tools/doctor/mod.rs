@@ -74,7 +74,7 @@ pub async fn check_catch_ups(cx: &Context<'_, impl OutboxTools>, diagnosis: &mut
 
 /// Reports backfills that have left out rows, are blocked, or have no process.
 pub async fn check_backfills(cx: &Context<'_, impl OutboxTools>, diagnosis: &mut Diagnosis) {
-    let control = cx.store.control(cx.options.now).await;
+    let control = cx.store.control().await;
     let findings = control
         .map(|control| control.backfills.iter().flat_map(|run| backfills::findings(cx, run)).collect());
     diagnosis.add("backfills", findings.map_err(CheckFailed::from));

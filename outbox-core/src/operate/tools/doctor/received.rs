@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 /// Reports whether events in `received` aren't delivered, if a consumer has ever run there. For stores.
 pub async fn check_received<S: OutboxTools>(cx: &Context<'_, S>, received: &S, diagnosis: &mut Diagnosis) {
     // Most services have no such tables.
-    if !received.control(cx.options.now).await.is_ok_and(|control| !control.version.is_empty()) {
+    if !received.control().await.is_ok_and(|control| !control.version.is_empty()) {
         return;
     }
     let cx = Context { store: received, ..*cx };

@@ -11,7 +11,7 @@ use crate::{
 use std::collections::BTreeSet;
 
 pub(super) async fn check(cx: &Context<'_, impl OutboxTools>, diagnosis: &mut Diagnosis) {
-    match cx.store.control(Some(cx.at)).await {
+    match cx.store.control().await {
         Ok(control) => {
             diagnosis.add("handlers of the live relays", Ok(differences(&control.relays)));
             diagnosis.add("stopped programs", Ok(programs::stopped(cx, &control)));

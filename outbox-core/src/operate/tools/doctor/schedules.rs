@@ -12,7 +12,7 @@ use chrono::{DateTime, Utc};
 
 pub(super) async fn check(cx: &Context<'_, impl OutboxTools>) -> CheckResult {
     let cursors = cx.store.schedule_cursors().await?;
-    let control = cx.store.control(cx.options.now).await?;
+    let control = cx.store.control().await?;
     let finding = |UndeclaredOccurrence { schedule, row, due }| {
         let skip = cx.store.command(&format!("skip {row} --reason '…'"));
         Finding::warning(

@@ -26,7 +26,7 @@ pub(super) async fn missed(cx: &Context<'_, impl OutboxTools>) -> CheckResult {
     if groups.is_empty() {
         return Ok(Vec::new());
     }
-    let control = cx.store.control(cx.options.now).await?;
+    let control = cx.store.control().await?;
     let mut missed = BTreeMap::<String, (u64, DateTime<Utc>)>::new();
     for UnhandledEvents { event, progress, rows, since } in groups {
         let names = [&*event.name];
