@@ -24,7 +24,7 @@ pub(crate) async fn undeclared_occurrences(
     control: &Control,
 ) -> Result<Vec<UndeclaredOccurrence>, StoreError> {
     let mut found = Vec::new();
-    if control.relays.is_empty() || control.schedules.len() < control.relays.len() {
+    if control.relays.is_empty() {
         return Ok(found);
     }
     for (schedule, cursor) in cursors {

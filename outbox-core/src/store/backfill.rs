@@ -90,6 +90,7 @@ pub struct BackfillBacklog {
 pub enum BackfillState {
     /// Rows remain to be read.
     #[default]
+    // 0.2.0 stores this name for a run with receivers or a revision.
     #[serde(alias = "running-restricted")]
     Running,
     /// All rows were read. The events of the last pages may still wait for their handlers.
@@ -129,20 +130,6 @@ impl BackfillRun {
     pub fn new(name: &str, definition: Option<BackfillDefinition>, by: &str, at: DateTime<Utc>) -> Self {
         let (name, started_by) = (name.to_owned(), by.to_owned());
         Self { name, started_by, started_at: at, updated_at: at, definition, ..Self::default() }
-    }
-
-    /// Returns the JSON that a store keeps.
-    ///
-    /// An unfinished run with receivers or a revision has the state `running-restricted`. A build that would ignore those can't read
-    /// that state, and so leaves the run alone.
-    #[doc(hidden)]
-    pub fn to_stored(&self) -> String {
-        let mut stored = serde_json::json!(self);
-        let is_restricted = |own: &BackfillDefinition| own.revision != 0 || own.receivers.is_some();
-        if self.is_running() && self.definition.as_ref().is_some_and(is_restricted) {
-            stored["state"] = "running-restricted".into();
-        }
-        stored.to_string()
     }
 
     /// Whether rows remain to be read.

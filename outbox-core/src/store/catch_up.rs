@@ -91,8 +91,8 @@ pub struct Step {
     known: BTreeSet<String>,
     /// When the handler was subscribed to each version of its events, if that is recorded: from before the commit until after it.
     subscribed: BTreeMap<EventName, Range<DateTime<Utc>>>,
-    /// The first rows that were left out as [`Omission::Unrecorded`]. The job only counts them, because relays that lack this reason
-    /// have to read it too.
+    /// The first rows that were left out as [`Omission::Unrecorded`]. The job only counts them, because 0.2.0 lacks this reason, and
+    /// has to read it too.
     pub(crate) unrecorded: Vec<RowId>,
     /// The chosen events whose replaced delivery was uncertain. The store flags each new delivery with [`STILL_UNCERTAIN`], as for a
     /// `Transition::Uncertain`, so that no call is repeated.

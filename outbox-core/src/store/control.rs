@@ -19,11 +19,9 @@ use std::{
     time::Duration,
 };
 
-/// The name of a stored program that doesn't exist. Some outboxes have it as a `program` row, with a placeholder handler
-/// for every event.
+/// The name of a `program` row that releases 0.1.2 to 0.1.8 have stored, with a placeholder handler for every event.
 ///
-/// The row is ignored, because each event would otherwise collect a delivery for that handler for ever. It isn't deleted,
-/// because the relays that write it would write it again.
+/// The row is ignored, because each event would otherwise collect a delivery for that handler for ever.
 pub(crate) const PLACEHOLDER_PROGRAM: &str = "newer-library";
 
 /// The scope of a pause: what relays don't deliver until an operator resumes it. Producers aren't affected.
@@ -173,7 +171,7 @@ pub struct Control {
     pub registry: Registry,
     /// The ids of the handlers that have their own queue of event copies. Relays claim copies only for these handlers.
     pub queues: BTreeSet<String>,
-    /// The names of the recurring events of each live relay. A relay whose announcement lacks `schedules` has no entry.
+    /// The names of the recurring events of each live relay.
     #[doc(hidden)]
     pub schedules: BTreeMap<String, BTreeSet<String>>,
     /// The unfinished catch-ups.
@@ -186,9 +184,6 @@ pub struct Control {
     /// The name and the definition of each backfill of each live relay.
     #[doc(hidden)]
     pub backfill_definitions: Vec<(String, BackfillDefinition)>,
-    /// The names of the live relays whose announcement lacks `receivers`. They give a backfill's events to all handlers.
-    #[doc(hidden)]
-    pub relays_ignoring_receivers: Vec<String>,
     /// The handler subscriptions of live relays with an empty service name. They apply only while those relays run.
     strays: Registry,
 }

@@ -85,8 +85,7 @@ fn add(control: &mut Control, entry: &Reader<'_>) -> Result<()> {
             control.queues = from_json(entry, "queues")?;
         }
         Some((RELAY, name)) if entry.time("until") > Some(control.at) => {
-            let schedules: Option<_> = from_json(entry, "schedules")?;
-            control.schedules.extend(schedules.map(|schedules| (name.to_owned(), schedules)));
+            control.schedules.insert(name.to_owned(), from_json(entry, "schedules")?);
             control.relays.push(LiveRelay {
                 name: name.to_owned(),
                 program: entry.text("program").unwrap_or_default(),

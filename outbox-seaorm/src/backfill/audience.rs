@@ -17,16 +17,6 @@ pub(super) struct Audience<'a> {
 }
 
 impl Audience<'_> {
-    /// Fails if the backfill names receivers, and a live relay would ignore them.
-    pub(super) fn check_relays(&self) -> Result<(), Obstacle> {
-        match self.receivers.and(self.control.relays_ignoring_receivers.first()) {
-            Some(relay) => Err(Obstacle::Problem(format!(
-                "the relay {relay} has an older release, which would give the events to all handlers; upgrade or stop it"
-            ))),
-            None => Ok(()),
-        }
-    }
-
     /// Records the receivers in the events. Fails if an event has no relay, which would block its row's key, or no receiver.
     pub(super) fn address(&self, events: &mut [Envelope]) -> Result<(), Obstacle> {
         let kinds: BTreeSet<_> = events.iter().map(Envelope::event_name).collect();
@@ -59,11 +49,6 @@ impl Audience<'_> {
                 "none of its receivers ({receivers}) reads {event}; name that event's handler, or don't raise it"
             )));
         }
-        // A relay that ignores the header is harmless if the event has no other handler. A publication would pass the header on.
-        let is_publication = |id| self.control.relays.iter().any(|relay| relay.publications.contains(id));
-        if subscribers.iter().all(|id| receivers.contains(id) && !is_publication(id)) {
-            return Ok(());
-        }
-        self.check_relays()
+        Ok(())
     }
 }

@@ -204,8 +204,8 @@ impl Backfill {
     ///
     /// # Errors
     ///
-    /// If relays run but none handles or ignores one of the events, a receiver is unknown, no receiver reads an event, or a relay of an
-    /// older release would ignore the receivers. Also if a whole page would be left out, row-level security hides rows, or the database
+    /// If relays run but none handles or ignores one of the events, a receiver is unknown, or no receiver reads an event.
+    /// Also if a whole page would be left out, row-level security hides rows, or the database
     /// returns an error. Repeat the call with the same cursor, which may store some events twice.
     pub fn store_page<F: IntoCondition>(
         &self,

@@ -122,7 +122,6 @@ impl Worker {
             )));
         }
         let audience = Audience { control, receivers: definition.receivers.as_ref(), has_relay };
-        audience.check_relays()?;
         let mut cursor = RunCursor::of(run)?;
         cursor.open.check(&self.store, control, run.id, &mut self.lead).await?;
 

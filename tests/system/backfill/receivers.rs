@@ -23,7 +23,6 @@ for_each_database! {
     the_command_shows_the_receivers_of_an_event on [sqlite],
     a_renamed_receiver_gets_its_events on [sqlite],
     unknown_receivers_are_refused on [sqlite],
-    a_relay_that_ignores_receivers_holds_up_the_run on [sqlite],
     only_a_build_with_the_definition_of_a_run_works_on_it,
 }
 
@@ -169,31 +168,6 @@ async fn unknown_receivers_are_refused(database: &TestDatabase) {
     let api = options().backfill(for_handler(MIRROR)).start(db).await.unwrap();
     api.shutdown().await.unwrap();
     worker.shutdown().await.unwrap();
-}
-
-async fn a_relay_that_ignores_receivers_holds_up_the_run(database: &TestDatabase) {
-    let (db, backfill) = (&database.db, for_handler(MIRROR));
-    bank::create(db, 3).await;
-    let old_relay = r#"INSERT INTO outbox_control (kind, name, value, updated_at, expires_at)
-        VALUES ('relay', 'old', '{"handlers":{},"deliveries":true}', '2020-01-01T00:00:00.000000+00:00', '2999-01-01T00:00:00.000000+00:00')"#;
-    db.execute_unprepared(old_relay).await.unwrap();
-    let first = with_mirror().backfill(backfill.clone()).start(db).await.unwrap();
-    backfill.start(db).await.unwrap();
-    bank::waiting_for(db, "the relay old has an older release").await;
-    assert_eq!(database.count(r#"outbox_control WHERE value LIKE '%"running-restricted"%'"#).await, 1);
-    // The event has no other handler, so the old relay can do no harm.
-    assert_eq!(backfill.store_page(db, Condition::all(), None).await.unwrap().rows, 3);
-    first.shutdown().await.unwrap();
-
-    let others = Others::default();
-    let second = others.add_to(with_mirror()).backfill(backfill.clone()).start(db).await.unwrap();
-    let error = backfill.store_page(db, Condition::all(), None).await.unwrap_err();
-    assert!(error.to_string().contains("has an older release"), "{error}");
-    db.execute_unprepared("DELETE FROM outbox_control WHERE name = 'old'").await.unwrap();
-    assert_eq!(bank::finished(db).await.events, 3);
-    bank::delivered(db, "").await;
-    assert_eq!(others.of_backfill(), 0);
-    second.shutdown().await.unwrap();
 }
 
 async fn only_a_build_with_the_definition_of_a_run_works_on_it(database: &TestDatabase) {

@@ -95,7 +95,7 @@ pub(crate) async fn write(
     tx: &GuardedTransaction,
     run: &BackfillRun,
 ) -> Result<(), DbErr> {
-    let params = store.now().with("name", &*run.name).with("run", run.to_stored());
+    let params = store.now().with("name", &*run.name).with("run", serde_json::json!(run).to_string());
     store.execute(tx, WRITE, &params).await.map(drop)
 }
 

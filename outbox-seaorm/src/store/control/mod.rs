@@ -45,16 +45,14 @@ struct StoredAnnouncement {
     publications: BTreeSet<String>,
     #[serde(default)]
     proceed: BTreeSet<String>,
-    /// The names of the relay's recurring events. Some stored announcements lack the key.
-    schedules: Option<BTreeSet<String>>,
+    /// The names of the relay's recurring events.
+    #[serde(default)]
+    schedules: BTreeSet<String>,
     /// The names of the backfills that the relay's process can run.
     #[serde(default)]
     backfills: BTreeSet<String>,
     #[serde(default)]
     backfill_definitions: BTreeMap<String, BackfillDefinition>,
-    /// Whether the relay respects the receivers of a backfill's events.
-    #[serde(default)]
-    receivers: bool,
 }
 
 const WRITE: &str = "INSERT INTO {control} (kind, name, value, updated_at, expires_at, reason) VALUES :entries
@@ -158,9 +156,7 @@ pub(super) async fn announce(store: &SeaOrmStore, announcement: &Announcement<'_
         "publications": announcement.publications,
         "proceed": announcement.proceed,
         "schedules": announcement.schedules,
-        // A relay that reads these two keys opens no queue, or accepts no pause of a header, while a peer lacks them.
-        "deliveries": true,
-        "header_pauses": true,
+        // For 0.2.0, whose backfills with receivers wait while a live relay lacks the key.
         "receivers": true,
     });
     if let Some(feed) = &store.backfills {
@@ -280,9 +276,8 @@ fn add(control: &mut Control, row: ControlRow) -> Result<(), DbErr> {
             if kind == ControlKind::Program {
                 control.programs.insert(name, handlers);
             } else {
-                control.schedules.extend(schedules.map(|schedules| (name.clone(), schedules)));
+                control.schedules.insert(name.clone(), schedules);
                 control.backfill_definitions.extend(announced.backfill_definitions);
-                control.relays_ignoring_receivers.extend((!announced.receivers).then(|| name.clone()));
                 control.relays.push(LiveRelay { name, program, handlers, publications, proceed });
             }
         }
