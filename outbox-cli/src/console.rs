@@ -1,7 +1,7 @@
 //! Input and output of a command.
 
-use crate::{failure::Failure, redact::redact_credentials};
-use outbox_core::spi::{one_line, visible};
+use crate::failure::Failure;
+use outbox_core::spi::{hide_logins, one_line, visible};
 use std::{
     fmt,
     io::{self, BufRead, ErrorKind, IsTerminal, Write},
@@ -69,10 +69,10 @@ impl Console {
         }
     }
 
-    /// Writes a line to standard error.
+    /// Writes a line to standard error. An error can quote a URL that was passed as the wrong argument, so logins are hidden.
     pub(crate) fn print_error(&mut self, text: &str) {
         // An error here can't be reported anywhere.
-        drop(writeln!(self.errors, "{}", visible(&redact_credentials(text))));
+        drop(writeln!(self.errors, "{}", visible(&hide_logins(text))));
     }
 
     /// Shows a progress bar on standard error, and each new reason for a wait above it. A terminal redraws the bar in one line. A log

@@ -29,8 +29,8 @@ mod console;
 mod failure;
 mod first_process;
 mod json;
-mod redact;
 mod table;
+mod usage;
 mod values;
 
 pub use console::Console;
@@ -86,6 +86,6 @@ fn help_or_usage_error(error: &clap::Error, arguments: &[OsString], console: &mu
     }
     let arguments: Vec<_> =
         arguments.iter().skip(1).map(|argument| argument.to_string_lossy().into_owned()).collect();
-    console.print_error(redact::usage_error(error, &arguments).trim_end());
+    console.print_error(usage::usage_error(error, &arguments).trim_end());
     Exit::Usage
 }

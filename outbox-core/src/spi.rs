@@ -3,7 +3,7 @@
 //! `outbox-seaorm` is built on these names. Applications don't need them.
 
 pub use crate::{
-    address::{HIDDEN_ADDRESS, without_login},
+    address::{HIDDEN_ADDRESS, hide_logins, password_at, shown_url, without_login},
     clock::{moved_test_time, test_time, wall_time},
     event::{
         MAX_AGGREGATE_ID_BYTES, MAX_AGGREGATE_TYPE_BYTES, MAX_CORRELATION_ID_BYTES, MAX_HEADERS_BYTES,

@@ -14,7 +14,7 @@ use axum::{
     middleware::{from_fn, from_fn_with_state},
     routing::get,
 };
-use outbox_core::{OutboxTools, operate::Signals, spi::without_login};
+use outbox_core::{OutboxTools, operate::Signals, spi::shown_url};
 use std::{fmt, sync::Arc};
 
 /// The operator's console. See the [crate's documentation](crate) for how to mount it.
@@ -55,15 +55,8 @@ impl Console {
     /// parameters are removed.
     #[must_use]
     pub fn database(mut self, address: impl Into<String>) -> Self {
-        let mut address: String = address.into();
-        let may_have_login = address.contains(['@', '?', '=']) || without_login(&address).is_none();
-        let scheme = address.split_once(":/").map(|(scheme, _)| scheme).filter(|scheme| *scheme != "sqlite");
-        if let Some(scheme) = scheme
-            && may_have_login
-        {
-            address = format!("{scheme}://{}", without_login(&address).unwrap_or("…"));
-        }
-        self.settings.database = Some(address);
+        let address: String = address.into();
+        self.settings.database = Some(if address.contains(":/") { shown_url(&address) } else { address });
         self
     }
 

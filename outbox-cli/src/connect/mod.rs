@@ -6,8 +6,8 @@ mod sql;
 
 pub(crate) use sql::tables;
 
-use crate::{args::GlobalArgs, failure::Failure, redact::redact_url};
-use outbox_core::{Archive, OutboxTools};
+use crate::{args::GlobalArgs, failure::Failure};
+use outbox_core::{Archive, OutboxTools, spi::shown_url};
 use outbox_seaorm::TableNames;
 use sea_orm::DatabaseConnection;
 use std::sync::Arc;
@@ -79,7 +79,7 @@ pub(crate) async fn connect(args: &GlobalArgs, needs_tables: bool) -> Result<Tar
             format!(" (tables {schema}{}outbox…)", prefix.unwrap_or_default())
         }
     };
-    Ok(Target { store, connection, url: redact_url(&url) + &shown_tables })
+    Ok(Target { store, connection, url: shown_url(&url) + &shown_tables })
 }
 
 #[cfg(not(feature = "mongodb"))]

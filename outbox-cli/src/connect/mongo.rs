@@ -1,8 +1,8 @@
 //! Connects to MongoDB.
 
 use super::{Connection, unreachable};
-use crate::{args::GlobalArgs, failure::Failure, redact::redact_url};
-use outbox_core::{OutboxStore, OutboxTools, StoreErrorKind};
+use crate::{args::GlobalArgs, failure::Failure};
+use outbox_core::{OutboxStore, OutboxTools, StoreErrorKind, spi::shown_url};
 use outbox_mongodb::{
     MongoStore,
     mongodb::{
@@ -28,7 +28,7 @@ pub(super) async fn connect(
             "MongoDB has no --schema; name the database in the URL: {URL_ADVICE}"
         )));
     }
-    let shown_url = redact_url(url);
+    let shown_url = shown_url(url);
     // The driver would parse part of an unescaped password as the host or database, and print it.
     if shown_url.ends_with('…') {
         return Err(unreachable(&shown_url, "the URL is invalid"));

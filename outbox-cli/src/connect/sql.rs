@@ -1,11 +1,8 @@
 //! Connects to a database of SeaORM.
 
 use super::unreachable;
-use crate::{
-    args::GlobalArgs,
-    failure::Failure,
-    redact::{redact_url, truncate_at_password},
-};
+use crate::{args::GlobalArgs, failure::Failure};
+use outbox_core::spi::{password_at, shown_url};
 use outbox_seaorm::TableNames;
 use sea_orm::{ConnectOptions, Database, DatabaseConnection};
 use std::{
@@ -14,7 +11,7 @@ use std::{
 };
 
 pub(super) async fn connect(url: &str, args: &GlobalArgs) -> Result<DatabaseConnection, Failure> {
-    let shown_url = redact_url(url);
+    let shown_url = shown_url(url);
     let url = url.strip_prefix("mariadb://").map_or_else(|| url.to_owned(), |rest| format!("mysql://{rest}"));
     let mut options = ConnectOptions::new(&url);
     options
@@ -35,8 +32,12 @@ pub(super) async fn connect(url: &str, args: &GlobalArgs) -> Result<DatabaseConn
             let error = error.to_string();
             // The driver's error can quote the URL, or a misparsed part of the password.
             let is_unsafe = error.contains(&url) || (shown_url.ends_with('…') && error.contains('@'));
-            let error =
-                if is_unsafe { "the URL is invalid".to_owned() } else { truncate_at_password(&error) };
+            let error = match password_at(&error) {
+                _ if is_unsafe => "the URL is invalid".to_owned(),
+                // A server echoes such a parameter if it was parsed as part of the database name.
+                Some(at) => format!("{}…", &error[..at]),
+                None => error,
+            };
             let refusal = if error.contains("pool timed out") { tcp_connect_error(&shown_url) } else { None };
             Err(unreachable(&shown_url, &refusal.unwrap_or(error)))
         }

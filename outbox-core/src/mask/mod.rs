@@ -2,15 +2,15 @@
 //! those texts without the permission for payloads.
 //!
 //! [`mask`] works on text, because an error can arrive formatted into another one, or as the `Debug` output in a panic. Each
-//! submodule finds one kind of range to hide. They all search the original text, so that no replacement hides the start of
-//! another value.
+//! submodule finds one kind of range to hide, and `address.rs` finds those of URLs. They all search the original text, so that no
+//! replacement hides the start of another value.
 
 mod opened;
 mod quoted;
-mod urls;
 
 pub(crate) use opened::Opened;
 
+use crate::address::find_secrets;
 use serde_json::error::Category;
 use std::{error::Error, iter::successors};
 
@@ -27,7 +27,7 @@ const MAX_SHOWN_BYTES: usize = 8_000;
 /// current handler call has opened.
 pub fn mask(text: &str) -> String {
     let shown = text.floor_char_boundary(MAX_SHOWN_BYTES);
-    let mut ranges = [quoted::find(text, shown), urls::find(text, shown), opened::find(text)].concat();
+    let mut ranges = [quoted::find(text, shown), find_secrets(text, shown), opened::find(text)].concat();
     ranges.push(shown..text.len());
     ranges.retain(|range| !range.is_empty());
     ranges.sort_by_key(|range| range.start);

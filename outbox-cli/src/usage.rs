@@ -1,16 +1,7 @@
-//! Keeps passwords out of messages.
+//! Keeps passwords out of clap's errors, which quote arguments.
 
 use clap::error::ContextKind;
-use outbox_core::spi::without_login;
-
-/// Returns a URL for display, without credentials and query parameters.
-pub(crate) fn redact_url(url: &str) -> String {
-    let (scheme, rest) = url.split_once(':').unwrap_or((url, ""));
-    let has_login = |file: &&str| file.rsplit_once('@').is_some_and(|(before, _)| before.contains(':'));
-    let file = || rest.trim_start_matches("//").split('?').next().filter(|file| !has_login(file));
-    let address = if scheme == "sqlite" { file() } else { without_login(url) };
-    format!("{scheme}://{}", address.unwrap_or("…"))
-}
+use outbox_core::spi::{password_at, without_login};
 
 /// Formats a usage error. Returns a generic message if clap's text might quote part of a password.
 pub(crate) fn usage_error(error: &clap::Error, arguments: &[String]) -> String {
@@ -42,25 +33,4 @@ pub(crate) fn usage_error(error: &clap::Error, arguments: &[String]) -> String {
         );
     }
     error.to_string()
-}
-
-/// Redacts the credentials of all URLs in a text. An error can quote a URL that was passed as the wrong argument.
-pub(crate) fn redact_credentials(text: &str) -> String {
-    let hide = |word: &str| {
-        let login = word.find("://").and_then(|start| Some((start, start + word[start..].rfind('@')?)));
-        login
-            .map_or_else(|| word.to_owned(), |(start, end)| format!("{}://…{}", &word[..start], &word[end..]))
-    };
-    text.split_inclusive(char::is_whitespace).map(hide).collect()
-}
-
-/// Truncates a text at `password=` or `pwd=`. A server echoes such a parameter if it was parsed as part of the database
-/// name.
-pub(crate) fn truncate_at_password(text: &str) -> String {
-    password_at(text).map_or_else(|| text.to_owned(), |at| format!("{}…", &text[..at]))
-}
-
-fn password_at(text: &str) -> Option<usize> {
-    let text = text.to_ascii_lowercase();
-    ["password=", "pwd="].into_iter().filter_map(|name| text.find(name)).min()
 }
