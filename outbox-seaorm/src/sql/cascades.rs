@@ -7,7 +7,8 @@ use super::{
     Fault,
     entity_table::{EntityTable, query_catalogue, quoted},
     fault,
-    formula::{is_blank, name_of, split_list, tokens},
+    formula::split_list,
+    tokens::{is_blank, name_of, tokens},
 };
 use sea_orm::{ConnectionTrait, DbBackend, DbErr, Statement};
 use std::collections::BTreeSet;
@@ -159,10 +160,9 @@ async fn definition(db: &impl ConnectionTrait, table: &str) -> Result<Option<Vec
         _ => return Ok(None),
     };
     let text = String::from_utf8_lossy(&text);
-    let words = |item: &[&str]| {
-        item.iter().filter(|token| !is_blank(token)).map(|token| (*token).to_owned()).collect()
-    };
-    Ok(Some(split_list(&tokens(DbBackend::MySql, &text)).0.into_iter().map(words).collect()))
+    let tokens: Vec<_> = tokens(DbBackend::MySql, &text).filter(|token| !is_blank(token)).collect();
+    let words = |item: &[&str]| item.iter().map(|token| (*token).to_owned()).collect();
+    Ok(Some(split_list(&tokens).0.into_iter().map(words).collect()))
 }
 
 fn unquoted(word: &str) -> String {

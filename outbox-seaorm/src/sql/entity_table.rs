@@ -1,8 +1,8 @@
 //! The names of tables, for queries of the database's catalogue.
 
 use super::{
-    formula::{is_blank, name_of, tokens},
     names::TableNames,
+    tokens::{is_blank, name_of, tokens},
 };
 use outbox_core::spi::code;
 use sea_orm::{ConnectionTrait, DbBackend, DbErr, EntityTrait, QueryResult, Statement, Value};
@@ -175,8 +175,7 @@ pub(crate) async fn storing_tables(
 
 /// Returns the table after each `FROM` and `JOIN`.
 fn selected_tables(backend: DbBackend, sql: &str) -> Vec<EntityTable> {
-    let words: Vec<_> =
-        tokens(backend, sql).into_iter().filter(|word| !is_blank(word) && *word != "(").collect();
+    let words: Vec<_> = tokens(backend, sql).filter(|word| !is_blank(word) && *word != "(").collect();
     let is_keyword = |word: &&str| ["from", "join", "straight_join"].contains(&&*word.to_lowercase());
     let first_table = |clause: &[&str]| {
         let (schema, name) = match clause {

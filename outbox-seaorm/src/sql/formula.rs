@@ -1,5 +1,6 @@
 //! The expressions of index definitions, which the catalogues return as text.
 
+use super::tokens::{is_blank, is_in_word, name_of, tokens};
 use sea_orm::{DbBackend, sea_query::Expr};
 
 /// An SQL expression over the columns of one table.
@@ -12,7 +13,7 @@ pub(crate) struct Formula {
 
 impl Formula {
     pub(super) fn parse(backend: DbBackend, sql: &str) -> Self {
-        let mut tokens = tokens(backend, sql);
+        let mut tokens: Vec<_> = tokens(backend, sql).collect();
         // SQLite keeps the table's name in front of a column, where a value can't replace the column.
         while backend == DbBackend::Sqlite
             && let Some(table) =
@@ -118,60 +119,6 @@ pub(super) fn without_order(item: &[&str]) -> String {
     item[..end.map_or(0, |end| end + 1)].concat()
 }
 
-pub(super) fn is_blank(token: &str) -> bool {
-    token.starts_with(char::is_whitespace) || token.starts_with("--") || token.starts_with("/*")
-}
-
-fn is_in_word(character: char) -> bool {
-    character.is_alphanumeric() || matches!(character, '_' | '$')
-}
-
-/// Returns the name that a token spells. MySQL prints each column in quotes.
-pub(super) fn name_of(backend: DbBackend, token: &str) -> Option<String> {
-    match token.chars().next()? {
-        '[' if backend == DbBackend::Sqlite => Some(token.trim_matches(['[', ']']).to_owned()),
-        '"' | '`' => Some(token.get(1..token.len() - 1)?.replace(&token[..1].repeat(2), &token[..1])),
-        first if backend != DbBackend::MySql && is_in_word(first) && !first.is_ascii_digit() => {
-            Some(token.to_owned())
-        }
-        _ => None,
-    }
-}
-
-/// Splits SQL into words, quoted texts, comments and single other characters.
-pub(super) fn tokens(backend: DbBackend, mut sql: &str) -> Vec<&str> {
-    let mut tokens = Vec::new();
-    while let Some(first) = sql.chars().next() {
-        let through = |end: &str| sql.find(end).map_or(sql.len(), |start| start + end.len());
-        let length = match first {
-            '\'' | '"' | '`' => quoted_length(sql, first == '\'' && backend == DbBackend::MySql),
-            '[' if backend == DbBackend::Sqlite => through("]"),
-            '-' if backend == DbBackend::Sqlite && sql.starts_with("--") => through("\n"),
-            '/' if sql.starts_with("/*") => through("*/"),
-            _ if is_in_word(first) => sql.find(|character| !is_in_word(character)).unwrap_or(sql.len()),
-            _ => first.len_utf8(),
-        };
-        let (token, rest) = sql.split_at(length);
-        tokens.push(token);
-        sql = rest;
-    }
-    tokens
-}
-
-/// Returns the length of the quoted text with which `sql` begins.
-fn quoted_length(sql: &str, has_backslash_escapes: bool) -> usize {
-    let bytes = sql.as_bytes();
-    let mut index = 1;
-    while let Some(&byte) = bytes.get(index) {
-        let is_doubled = byte == bytes[0] && bytes.get(index + 1) == Some(&byte);
-        if byte == bytes[0] && !is_doubled {
-            return index + 1;
-        }
-        index += if is_doubled || (has_backslash_escapes && byte == b'\\') { 2 } else { 1 };
-    }
-    sql.len()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -198,8 +145,9 @@ mod tests {
 
     #[test]
     fn a_list_is_split_only_at_its_own_commas() {
-        let tokens =
-            tokens(DbBackend::Sqlite, r#"CREATE INDEX "a(" ON t (substr(a, 1, 2) DESC,')')where(b)"#);
+        let tokens: Vec<_> =
+            tokens(DbBackend::Sqlite, r#"CREATE INDEX "a(" ON t (substr(a, 1, 2) DESC,')')where(b)"#)
+                .collect();
         let (items, rest) = split_list(&tokens);
         assert_eq!(items.into_iter().map(without_order).collect::<Vec<_>>(), ["substr(a, 1, 2)", "')'"]);
         assert_eq!(rest.concat(), "where(b)");

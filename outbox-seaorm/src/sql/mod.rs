@@ -23,6 +23,7 @@ mod sqlite;
 pub(crate) mod tag;
 pub(crate) mod template;
 pub(crate) mod temporary_files;
+pub(crate) mod tokens;
 pub(crate) mod upsert;
 mod without_lateral;
 

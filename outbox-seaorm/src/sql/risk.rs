@@ -2,6 +2,7 @@
 //!
 //! A false positive only costs a few round trips, in which the server reports what has really happened.
 
+use super::tokens::from_keyword;
 use sea_orm::DbBackend;
 
 /// The side effects that a handler's SQL may have, besides reading and changing rows.
@@ -36,10 +37,15 @@ impl Risk {
                 || (contains(&TEMPORARY_TABLES) && !sql.contains("on commit drop"))
                 || (sql.contains("set_config") && sql.contains("false")),
         };
-        // A semicolon in a string or a comment can only cause a false positive.
-        for statement in sql.splitn(if is_prepared { 1 } else { usize::MAX }, ';').map(without_comments) {
+        // A semicolon in a string or a comment can only cause a false positive. So the result doesn't depend on how the server
+        // is set up to read strings.
+        let most = if is_prepared { 1 } else { usize::MAX };
+        let after_semicolons = sql.match_indices(';').map(|(at, _)| &sql[at + 1..]);
+        for rest in [&*sql].into_iter().chain(after_semicolons).take(most) {
+            let statement = from_keyword(backend, rest).splitn(most, ';').next().unwrap_or_default();
             let starts = |words: &[&str]| words.iter().any(|word| statement.starts_with(word));
-            if statement.is_empty()
+            // MySQL and MariaDB run some comments as statements.
+            if (statement.is_empty() && !rest.contains("/*!") && !rest.contains("/*m!"))
                 || starts(&SAFE_KEYWORDS)
                 || (is_mysql && sets_one_user_variable(statement))
             {
@@ -51,23 +57,6 @@ impl Risk {
                 starts(&SESSION_KEYWORDS) && (is_mysql || !starts(&TRANSACTION_LOCAL_KEYWORDS));
         }
         risk
-    }
-}
-
-/// Strips leading white space, parentheses and comments from a statement. A comment stays if it isn't closed, or if
-/// MySQL runs it as a statement.
-fn without_comments(mut sql: &str) -> &str {
-    loop {
-        sql = sql.trim_start_matches(|c: char| c.is_whitespace() || c == '(');
-        let end = match sql.get(..2) {
-            Some("--") => "\n",
-            Some("/*") => "*/",
-            _ => return sql,
-        };
-        match sql.split_once(end) {
-            Some((_, rest)) if !(sql.starts_with("/*!") && rest.trim().is_empty()) => sql = rest,
-            _ => return sql,
-        }
     }
 }
 
@@ -101,6 +90,11 @@ mod tests {
             (MySql, "SET LOCAL autocommit = 0", true, true),
             (MySql, "CALL a()", true, false),
             (MySql, "/*!40000 ALTER TABLE a DISABLE KEYS */", true, false),
+            (MySql, "/*M! COMMIT */ /* a */", true, false),
+            (MySql, "/*M! SET STATEMENT a = 1 FOR */ SELECT 1;", false, false),
+            (MySql, "# a\nSET autocommit = 0", true, true),
+            (Postgres, "/* a /* b */ select */ COMMIT", true, false),
+            (Postgres, "-- a; select\nCOMMIT", true, false),
         ] {
             assert_eq!(
                 Risk::of(backend, sql, false),

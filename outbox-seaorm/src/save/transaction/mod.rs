@@ -215,9 +215,9 @@ impl OutboxTransaction {
 
     /// Classifies a statement by its SQL, and records whether it may store events.
     fn classify(&self, sql: &str, is_prepared: bool) -> StatementInfo {
-        let risk =
-            self.witness.as_ref().map(|_| Risk::of(self.inner.get_database_backend(), sql, is_prepared));
-        let info = StatementInfo::of(sql, risk.unwrap_or_default());
+        let backend = self.inner.get_database_backend();
+        let risk = self.witness.as_ref().map(|_| Risk::of(backend, sql, is_prepared));
+        let info = StatementInfo::of(backend, sql, risk.unwrap_or_default());
         match adopt_insert() {
             Some(due) => self.level.add_appended(&due),
             None if info.is_append => self.level.set_may_have_events(),

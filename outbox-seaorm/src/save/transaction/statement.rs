@@ -1,6 +1,10 @@
 //! Classifies the statements of a transaction by their SQL.
 
-use crate::sql::risk::Risk;
+use crate::sql::{
+    risk::Risk,
+    tokens::{from_keyword, tokens},
+};
+use sea_orm::DbBackend;
 
 /// The statement that begins a write with events. In generic code, SeaORM then writes the row, where no code of ours could
 /// notice a cancellation. So the transaction recognises this text, and the two that end the write.
@@ -20,25 +24,21 @@ pub(super) struct StatementInfo {
 }
 
 impl StatementInfo {
-    pub(super) fn of(sql: &str, risk: Risk) -> Self {
+    pub(super) fn of(backend: DbBackend, sql: &str, risk: Risk) -> Self {
         let is_append = sql.split(['(', ';']).next().is_some_and(|start| start.contains("outbox"));
         let open_writes = match sql {
             BEGIN_WRITE => 1,
             KEEP_WRITE | UNDO_WRITE => -1,
             _ => 0,
         };
-        Self { is_append, may_write: may_write(sql), open_writes, risk }
+        Self { is_append, may_write: may_write(backend, sql), open_writes, risk }
     }
 }
 
 /// Guesses whether a statement writes. A query does if it has a writing part, or calls a function that appends or has no table.
-fn may_write(sql: &str) -> bool {
-    let mut text = sql.trim_start();
-    while let Some((_, rest)) = text.strip_prefix("/*").and_then(|comment| comment.split_once("*/")) {
-        text = rest.trim_start();
-    }
-    let words =
-        || text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').filter(|word| !word.is_empty());
+fn may_write(backend: DbBackend, sql: &str) -> bool {
+    let text = from_keyword(backend, sql);
+    let words = || tokens(backend, text);
     let is_among = |word: &str, list: &[&str]| list.iter().any(|known| word.eq_ignore_ascii_case(known));
     let has = |list: &[&str]| words().any(|word| is_among(word, list));
     let is_query = words().next().is_some_and(|verb| {
@@ -51,6 +51,7 @@ fn may_write(sql: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::may_write;
+    use sea_orm::DatabaseBackend::Postgres;
 
     #[test]
     fn queries_are_told_from_writes() {
@@ -60,15 +61,17 @@ mod tests {
             "(SELECT a FROM t) UNION (SELECT a FROM u)",
             "WITH r AS (SELECT a FROM t) SELECT * FROM r",
         ] {
-            assert!(!may_write(query), "{query}");
+            assert!(!may_write(Postgres, query), "{query}");
         }
         for write in [
             "UPDATE t SET a = 1",
             "WITH r AS (DELETE FROM t) SELECT a FROM u",
             "SELECT add_note()",
+            "SELECT add_note('from Ann')",
+            "-- select\nDELETE FROM t",
             "SELECT outbox_enqueue('a', 1, b) FROM t",
         ] {
-            assert!(may_write(write), "{write}");
+            assert!(may_write(Postgres, write), "{write}");
         }
     }
 }

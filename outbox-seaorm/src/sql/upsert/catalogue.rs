@@ -1,10 +1,13 @@
 //! Reads the unique indexes of an application's table, and the defaults of its columns.
 
-use crate::sql::formula::{Formula, is_blank, name_of, split_list, tokens, without_order};
 use crate::sql::{
     Fault,
     entity_table::{EntityTable, quoted},
     fault,
+};
+use crate::sql::{
+    formula::{Formula, split_list, without_order},
+    tokens::{is_blank, name_of, tokens},
 };
 use sea_orm::{
     ConnectionTrait, DbBackend, DbErr, QueryResult, Statement,
@@ -235,7 +238,7 @@ impl Catalogue {
         let parse = |sql: &str| Formula::parse(DbBackend::Sqlite, sql);
         let quoted = |name: String| quoted(DbBackend::Sqlite, &name);
         let definition = text(row, "definition")?.unwrap_or_default();
-        let tokens = tokens(DbBackend::Sqlite, &definition);
+        let tokens: Vec<_> = tokens(DbBackend::Sqlite, &definition).collect();
         let (parts, rest) = split_list(&tokens);
         let condition = rest.iter().position(|token| token.eq_ignore_ascii_case("WHERE"));
         let index = self.index(row.try_get("", "name")?);
@@ -258,7 +261,7 @@ impl Catalogue {
             Err(error) => return Err(error),
         };
         let definition = String::from_utf8_lossy(definition.as_deref().unwrap_or_default());
-        let tokens = tokens(DbBackend::MySql, &definition);
+        let tokens: Vec<_> = tokens(DbBackend::MySql, &definition).collect();
         let mut catalogue = Self { may_have_trigger: true, ..Self::default() };
         let mut generated = Vec::new();
         for item in split_list(&tokens).0 {

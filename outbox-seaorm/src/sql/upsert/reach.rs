@@ -1,6 +1,6 @@
 //! Which rows the expressions of a bulk write can read. They are parsed as text, because they can contain custom SQL.
 
-use crate::sql::formula::{is_blank, name_of, tokens};
+use crate::sql::tokens::{is_blank, name_of, tokens};
 use crate::sql::{
     lists::one_of,
     names::TableNames,
@@ -46,8 +46,8 @@ const PURE_FUNCTIONS: [&str; 15] = [
 
 impl Reach {
     pub(crate) fn of(write: &Statement, table: &str) -> Self {
-        let mut tokens = tokens(write.db_backend, &write.sql);
-        tokens.retain(|token| !is_blank(token));
+        let mut tokens: Vec<_> =
+            tokens(write.db_backend, &write.sql).filter(|token| !is_blank(token)).collect();
         tokens.push(";");
         // SQLite's rules accept the most forms of a name.
         let name = |token| name_of(DbBackend::Sqlite, token);
