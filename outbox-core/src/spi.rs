@@ -5,6 +5,7 @@
 pub use crate::{
     address::{HIDDEN_ADDRESS, hide_logins, password_at, shown_url, without_login},
     clock::{moved_test_time, test_time, wall_time},
+    consume::row_writer::RowWriter,
     event::{
         MAX_AGGREGATE_ID_BYTES, MAX_AGGREGATE_TYPE_BYTES, MAX_CORRELATION_ID_BYTES, MAX_HEADERS_BYTES,
         MAX_ORDERING_KEY_BYTES, MAX_PAYLOAD_BYTES, MAX_PAYLOAD_DEPTH, PayloadReader, aggregate_key,

@@ -9,6 +9,7 @@
 pub mod broker;
 pub mod command;
 pub mod conformance;
+pub mod copies;
 pub mod database;
 pub mod entities;
 pub mod foreign;

@@ -5,8 +5,9 @@ use crate::{Endpoints, lookups::Lookups, request};
 use futures_util::future::join_all;
 use outbox_core::{
     SetupRisk,
-    consume::{InboundStore, LocalPublisher},
+    consume::InboundStore,
     publish::{Outgoing, PublishError, Publisher},
+    spi::RowWriter,
 };
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -14,13 +15,13 @@ use std::{collections::BTreeSet, sync::Arc};
 const MAX_CHUNK_BYTES: usize = 1024 * 1024;
 
 pub(crate) struct FanOut<S, E> {
-    rows: LocalPublisher<S>,
+    rows: RowWriter<S>,
     lookups: Arc<Lookups<E>>,
 }
 
 impl<S: InboundStore + Clone, E> FanOut<S, E> {
     pub(crate) fn new(store: S, lookups: Arc<Lookups<E>>) -> Self {
-        Self { rows: LocalPublisher::new(store).keep_unhandled(), lookups }
+        Self { rows: RowWriter::new(store), lookups }
     }
 }
 
@@ -43,7 +44,7 @@ impl<S: InboundStore + Clone, E: Endpoints> Publisher for FanOut<S, E> {
             ));
         }
         for ids in ids.chunks((MAX_CHUNK_BYTES / (event.payload.len() + 1024)).max(1)) {
-            let stored = join_all(ids.iter().map(|id| self.rows.publish(request::row(&event, id)))).await;
+            let stored = join_all(ids.iter().map(|id| self.rows.write(request::row(&event, id)))).await;
             stored.into_iter().collect::<Result<(), _>>()?;
         }
         Ok(())

@@ -62,8 +62,7 @@ impl AsyncApi {
         self
     }
 
-    /// Adds to the document all messages that `router` publishes to a broker. Webhooks and the copies of a
-    /// `LocalPublisher` are left out.
+    /// Adds to the document all messages that `router` publishes to a broker. Webhooks are left out.
     pub fn publishes(mut self, router: &Router) -> Self {
         for publication in router.publications().iter().filter(|publication| !publication.is_local) {
             self.document.add_publication(publication);

@@ -177,7 +177,7 @@ static NEXT_NUMBER: AtomicU64 = AtomicU64::new(1);
 static PROCESS: LazyLock<u32> = LazyLock::new(|| fastrand::u32(..));
 
 /// Whether a relay with this unique name runs in this process.
-pub(crate) fn is_of_this_process(unique_name: &str) -> bool {
+pub(super) fn is_of_this_process(unique_name: &str) -> bool {
     unique_name.ends_with(&format!(":{:08x}", *PROCESS))
 }
 

@@ -46,7 +46,6 @@ mod start;
 mod upkeep;
 mod wake;
 
-pub(crate) use config::is_of_this_process;
 pub use config::{ConfigError, RelayConfig, Retention};
 pub(crate) use gate::Gates;
 pub use health::{HealthStatus, RelayHealth};

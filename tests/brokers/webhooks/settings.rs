@@ -4,12 +4,12 @@ use super::{SECRET, Server, Table, local, relay, status, stored, try_once};
 use outbox_contracts::{AsyncApi, Broker};
 use outbox_core::{
     OutboxEvent, Router, RouterBuilder, Status,
-    consume::LocalPublisher,
     publish::Publication,
     testing::{MemoryBroker, MemoryStore},
 };
 use outbox_seaorm::SeaOrmStore;
 use outbox_tests::{
+    copies::Copies,
     database::TestDatabase,
     events::{OrderPlaced, placed_many},
     for_each_database,
@@ -183,8 +183,7 @@ fn an_asyncapi_document_leaves_out_webhooks_and_local_copies() {
     let plain = document(Router::builder());
     assert_eq!(plain["channels"]["orders"]["address"], "orders");
     let webhooks = Webhooks::new(store.clone(), Table::default()).events(OrderPlaced::EVENT_TYPE);
-    let copies =
-        Publication::new("local.copies", Arc::new(LocalPublisher::new(store))).event::<OrderPlaced>();
+    let copies = Publication::new("local.copies", Arc::new(Copies::new(store))).event::<OrderPlaced>();
     for router in [webhooks.add_to(Router::builder()).unwrap(), Router::builder().publish(copies)] {
         let document = document(router);
         assert!(document == plain, "{:#}", document["channels"]);

@@ -1,28 +1,28 @@
 //! Consumers with a broker in memory.
 
 use outbox_core::{
-    Envelope, EventName, HandlerError, HealthStatus, MessageId, OutboxOperator, OutboxStore, Relay, Router,
-    State, Status,
-    consume::{Consumer, InboundStore, LocalPublisher, PositionChange, Positions},
-    publish::{Outgoing, Publication, Publisher},
-    testing::{MemoryBroker, MemoryStore, TestRelay},
+    EventName, HandlerError, HealthStatus, MessageId, OutboxOperator, OutboxStore, Relay, Router, State,
+    Status,
+    consume::{Consumer, InboundStore, PositionChange, Positions},
+    publish::{Outgoing, Publisher},
+    spi::RowWriter,
+    testing::{MemoryBroker, MemoryStore},
 };
-use outbox_seaorm::{Outbox, SeaOrmStore, TableNames};
+use outbox_seaorm::TableNames;
 use outbox_tests::{
     database::TestDatabase,
-    events::{NoteTaken, OrderPlaced, OrderShipped},
+    events::{OrderPlaced, OrderShipped},
     for_each_database,
     interposed::Interposed,
     running::{Running, fast, run_program},
     wait::{TIMEOUT, until},
 };
-use sea_orm::TransactionTrait;
 use std::{
     future::poll_fn,
     pin::Pin,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU32, Ordering::SeqCst},
+        atomic::{AtomicBool, Ordering::SeqCst},
     },
     task::Poll,
     time::Duration,
@@ -30,7 +30,6 @@ use std::{
 use tokio::time::{Instant, timeout};
 
 for_each_database! {
-    a_failing_handler_does_not_hold_up_publications_with_their_own_tables,
     a_message_is_not_lost_if_the_call_that_stores_it_is_cancelled,
 }
 
@@ -320,34 +319,6 @@ async fn the_health_shows_that_the_broker_is_away() {
     consumer.stop().await;
 }
 
-/// The same event has a handler that fails and a publication to a broker.
-async fn a_failing_handler_does_not_hold_up_publications_with_their_own_tables(database: &TestDatabase) {
-    async fn fail(_: NoteTaken, State(calls): State<Arc<AtomicU32>>) -> Result<(), HandlerError> {
-        calls.fetch_add(1, SeqCst);
-        Err(HandlerError::transient("the mail server is down"))
-    }
-    INBOUND.migrate(&database.db).await.unwrap();
-    let inbound = INBOUND.store(database.db.clone());
-    let (broker, calls) = (MemoryBroker::default(), Arc::<AtomicU32>::default());
-    let publications = Router::builder()
-        .publish(Publication::new("broker.notes", broker.clone()).event::<NoteTaken>())
-        .publish(Publication::new("local.notes", LocalPublisher::new(inbound.clone())).event::<NoteTaken>());
-    let note =
-        |text: &str| Envelope::new(&NoteTaken { text: text.to_owned() }).unwrap().with_ordering_key("note");
-    let tx = database.db.begin().await.unwrap();
-    Outbox::default().append_envelopes(&tx, &[note("first"), note("second")]).await.unwrap();
-    tx.commit().await.unwrap();
-    let store = SeaOrmStore::new(database.db.clone());
-    TestRelay::new(store, publications.build().unwrap()).drain().await.assert_all_dispatched();
-    assert_eq!(broker.messages().len(), 2, "the second event isn't held up");
-
-    let handlers = Router::builder().state(calls.clone()).on("tests.fail", fail).build().unwrap();
-    TestRelay::new(inbound.clone(), handlers).pass().await;
-    assert_eq!(calls.load(SeqCst), 1, "the handler's second event waits for the first");
-    assert_eq!(inbound.unfinished(10).await.unwrap(), 2);
-    assert_eq!(inbound.positions("local").await.unwrap(), Positions::new());
-}
-
 /// Polls a future once.
 async fn is_done<F: Future>(future: &mut Pin<Box<F>>) -> bool {
     poll_fn(|cx| Poll::Ready(future.as_mut().poll(cx).is_ready())).await
@@ -356,14 +327,14 @@ async fn is_done<F: Future>(future: &mut Pin<Box<F>>) -> bool {
 /// One of several calls stores the messages of all.
 async fn a_message_is_not_lost_if_the_call_that_stores_it_is_cancelled(database: &TestDatabase) {
     INBOUND.migrate(&database.db).await.unwrap();
-    let local = LocalPublisher::new(INBOUND.store(database.db.clone())).keep_unhandled();
+    let local = RowWriter::new(INBOUND.store(database.db.clone()));
     // On a busy machine, the database can answer within one poll. Then nothing is cancelled, and it takes another round.
     let (mut round, mut result) = (0, None);
     while result.is_none() {
         round += 1;
         assert!(round < 100, "no call could be cancelled");
         let publish =
-            |key| Box::pin(local.publish(message("orders.order-placed.v1", &format!("{key}-{round}"))));
+            |key| Box::pin(local.write(message("orders.order-placed.v1", &format!("{key}-{round}"))));
         let [mut first, mut second, mut third] = ["a", "b", "c"].map(publish);
         if is_done(&mut first).await || is_done(&mut second).await || is_done(&mut third).await {
             continue;

@@ -5,10 +5,10 @@ use opentelemetry_sdk::metrics::{
     data::{AggregatedMetrics, MetricData, ScopeMetrics},
 };
 use outbox_core::{
-    Batch, Envelope, HandlerError, MessageContext, Relay, Router, Scheduled, consume::LocalPublisher,
-    otel::Metrics, publish::Publication, testing::MemoryStore,
+    Batch, Envelope, HandlerError, MessageContext, Relay, Router, Scheduled, otel::Metrics,
+    publish::Publication, testing::MemoryStore,
 };
-use outbox_tests::events::OrderPlaced;
+use outbox_tests::{copies::Copies, events::OrderPlaced};
 use std::{collections::BTreeMap, time::Duration};
 
 /// The count and the sum of `outbox.handler.latency`, by handler.
@@ -41,9 +41,7 @@ async fn each_kind_of_handler_counts_from_when_the_event_was_due() {
         .on("shop.independent", second_time)
         .on("shop.limited", second_time)
         .on_batch("shop.batch", 10, async |_: Batch<OrderPlaced>| Ok::<_, HandlerError>(()))
-        .publish(
-            Publication::new("shop.publication", LocalPublisher::new(received.clone())).events("orders.*"),
-        )
+        .publish(Publication::new("shop.publication", Copies::new(received.clone())).events("orders.*"))
         .independent("shop.independent")
         .rate("shop.limited", 100, Duration::from_secs(1));
     let relay = Relay::new(own.clone(), router.build().unwrap()).observe(metrics.relay());
