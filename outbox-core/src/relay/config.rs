@@ -32,6 +32,7 @@ use std::{
 /// let file = r#"{ "concurrency": "8", "lease": "1m30s", "retention": { "dispatched": "forever" } }"#;
 /// let config: RelayConfig = serde_json::from_str(file)?;
 /// assert_eq!((config.concurrency, config.lease.as_secs(), config.retention.dispatched), (8, 90, None));
+/// # assert_eq!(config.program, "", "a doctest is no program");
 /// # Ok::<(), serde_json::Error>(())
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -165,7 +166,9 @@ fn program_name(executable: &Path) -> String {
     let name = name.trim_end_matches(".exe");
     // Cargo builds a test as `HASH/out/NAME-HASH`.
     let is_test = folder == "out" && name.ends_with(&format!("-{hash}")) && hash.len() == 16;
-    if is_test || folder == "examples" {
+    // The doctests of all crates have this name, so they would count as builds of one program.
+    let is_doctest = name == "rust_out" && folder.starts_with("rustdoctest");
+    if is_test || is_doctest || folder == "examples" {
         return String::new();
     }
     name.get(..name.floor_char_boundary(150)).unwrap_or_default().to_owned()
@@ -339,6 +342,7 @@ mod tests {
     fn tests_and_examples_have_no_program_name() {
         assert_eq!(RelayConfig::default().program, "", "this test is {:?}", std::env::current_exe());
         assert_eq!(program_name(Path::new("/shop/target/debug/examples/hello")), "");
+        assert_eq!(program_name(Path::new("/tmp/rustdoctesti8pRBB/rust_out")), "");
     }
 
     #[test]
