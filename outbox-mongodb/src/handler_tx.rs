@@ -34,6 +34,7 @@ const LEASE_LOST: &str = "the relay lost the lease of the row, so the handler's 
 /// * After an error, a panic or a timeout, nothing is stored.
 /// * **After a conflict the handler is called again immediately,** which uses no attempt. So whatever it does
 ///   outside the transaction can happen several times. A `Step` returns its stored result then.
+/// * If the server is overloaded, the handler counts as unavailable: it is called later, which uses no attempt either.
 /// * The server ends a transaction after a minute, unless you raise its `transactionLifetimeLimitSeconds`.
 pub struct Tx(Arc<CallState>);
 
@@ -52,13 +53,16 @@ impl Tx {
     /// The database's error.
     pub async fn begin(&self) -> Result<&Transaction, SaveError> {
         let outbox = self.0.store.outbox();
-        // `Db::begin` must know this, but doesn't ask: a save needs no recent snapshot.
-        outbox.is_sharded().await?;
-        self.0
-            .open
-            .get_or_try_init(|| OpenTransaction::begin(&outbox))
-            .await
-            .map(OpenTransaction::transaction)
+        let begin = async {
+            // `Db::begin` must know this, but doesn't ask: a save needs no recent snapshot.
+            outbox.is_sharded().await?;
+            self.0.open.get_or_try_init(|| OpenTransaction::begin(&outbox)).await
+        };
+        let result = begin.await.map(OpenTransaction::transaction);
+        if result.as_ref().is_err_and(SaveError::is_overloaded) {
+            self.0.verdicts.open().set_unavailable();
+        }
+        result
     }
 }
 
@@ -96,6 +100,8 @@ impl Finish for CallState {
             let conflicts = self.verdicts.conflicts();
             if open.abort().await.is_err() {
                 self.verdicts.open().set_uncertain(SaveError::ENDED);
+            } else if open.met_overload() {
+                self.verdicts.open().set_unavailable();
             } else if open.is_retryable() && conflicts < MAX_CONFLICTS {
                 if conflicts >= MANY_CONFLICTS && open.had_write_conflict() {
                     self.verdicts.open().explain_timeout(CONFLICTS_TIMED_OUT);

@@ -1,15 +1,30 @@
 //! Lost answers and silent networks, on servers of their own.
 
 use crate::harness::{Mongo, address, own_server, save};
-use outbox_conformance::{events::placed, request, subject::Subject, wait::until};
+use outbox_conformance::{
+    When,
+    events::{OrderPlaced, placed},
+    request,
+    subject::Subject,
+    wait::until,
+};
 use outbox_mongodb::{
-    MongoStore, OutboxStore, SaveError, Status, StoreErrorKind,
+    HandlerError, MongoStore, OutboxStore, Relay, Router, SaveError, Status, StoreErrorKind, Tx,
     mongodb::{
         Client,
         bson::{Document, doc},
     },
 };
-use outbox_tests::{command::outbox_on_mongodb, conformance::When, own_server::OwnServer, proxy::Proxy};
+use outbox_tests::{
+    command::outbox_on_mongodb,
+    own_server::OwnServer,
+    proxy::Proxy,
+    running::{Running, fast},
+};
+use std::{
+    sync::atomic::{AtomicU32, Ordering::SeqCst},
+    time::{Duration, Instant},
+};
 
 async fn start() -> (OwnServer, Mongo) {
     let server = own_server("--setParameter enableTestCommands=1");
@@ -77,6 +92,70 @@ async fn a_claim_that_lacks_a_majority_returns_no_row() {
     assert_eq!(error.kind(), StoreErrorKind::Unavailable);
     let row = mongo.rows().await.remove(0);
     assert_eq!((row.status, row.attempts, row.claims), (Status::Pending, 0, 1));
+}
+
+/// How a server sheds a request. With the label `RetryableError`, the driver would first repeat it by itself.
+fn overloaded(command: &str, is_transient: bool) -> Document {
+    let mut labels = vec!["SystemOverloadedError"];
+    labels.extend(is_transient.then_some("TransientTransactionError"));
+    doc! { "failCommands": [command], "errorCode": 462, "errorLabels": labels }
+}
+
+#[tokio::test]
+async fn an_overloaded_server_is_unavailable_and_a_save_waits_for_it() {
+    let (server, mongo) = start().await;
+    let store = unlucky(&server, &mongo).await;
+    for is_transient in [false, true] {
+        fail(&mongo, doc! { "times": 2 }, overloaded("insert", is_transient)).await;
+        let began = Instant::now();
+        save(&store, &[placed(1)]).await.unwrap();
+        assert!(began.elapsed() >= Duration::from_secs(1), "it pauses before each retry");
+    }
+    assert_eq!(mongo.count("outbox", doc! {}).await, 2);
+    fail(&mongo, doc! { "times": 1 }, overloaded("update", false)).await;
+    let error = store.claim(&request(1)).at(0).await.unwrap_err();
+    assert!(
+        error.kind() == StoreErrorKind::Unavailable && error.to_string().contains("overloaded"),
+        "{error}"
+    );
+}
+
+/// The driver may have sent the commit before, so a second transaction could store everything twice.
+#[tokio::test]
+async fn a_commit_that_an_overloaded_server_sheds_is_repeated_instead_of_its_transaction() {
+    let (server, mongo) = start().await;
+    let (store, calls) = (unlucky(&server, &mongo).await, AtomicU32::new(0));
+    for (saves, is_transient) in [(1, false), (2, true)] {
+        fail(&mongo, doc! { "times": 2 }, overloaded("commitTransaction", is_transient)).await;
+        let saved = store.transaction(async |tx| {
+            calls.fetch_add(1, SeqCst);
+            tx.append_envelope(placed(1))
+        });
+        saved.await.unwrap();
+        assert_eq!((calls.load(SeqCst), mongo.count("outbox", doc! {}).await), (saves, saves.into()));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_overloaded_server_uses_no_attempt_of_a_handler() {
+    let (server, mongo) = start().await;
+    mongo.db.create_collection("invoices").await.unwrap();
+    mongo.append(&[placed(1)]).await;
+    let mut fault = overloaded("insert", false);
+    fault.insert("namespace", mongo.namespace("invoices"));
+    fail(&mongo, doc! { "times": 1 }, fault).await;
+    let bill = async |order: OrderPlaced, tx: Tx| {
+        tx.begin().await?.collection("invoices").insert_one(&doc! { "order": order.order_id }).await?;
+        Ok::<_, HandlerError>(())
+    };
+    let store = unlucky(&server, &mongo).await;
+    let router = Router::builder().state(store.clone()).on("billing.bill", bill).build().unwrap();
+    let relay = Running::start(Relay::new(store, router).with_config(fast()));
+    mongo.until_drained().await;
+    relay.stop().await;
+    let row = mongo.rows().await.remove(0);
+    assert!(row.claims > 1, "the first call has failed");
+    assert_eq!((row.attempts, mongo.count("invoices", doc! {}).await), (1, 1));
 }
 
 #[tokio::test]

@@ -22,6 +22,9 @@ const CACHE_PRESSURE: i32 = 365;
 const TOO_LARGE_FOR_CACHE: i32 = 388;
 const DENIED: [i32; 2] = [13, 18];
 
+/// The label of a request that the server has shed, whatever its code.
+const OVERLOADED: &str = "SystemOverloadedError";
+
 /// Error codes that mean that the server can't be reached, isn't the primary, shuts down, is overloaded, or can't reach
 /// a majority of the replica set.
 const UNAVAILABLE: [i32; 17] = [
@@ -49,13 +52,14 @@ const SHARD_UNAVAILABLE: [i32; 6] = [83, 133, 202, 249, 319, 13_388];
 
 /// The code and message of a MongoDB error, used as the source of a [`StoreError`]. The driver's error isn't
 /// used, because its text includes the server's whole response.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 #[error("{text}")]
 struct ServerError {
     code: Option<i32>,
     text: String,
     /// Whether the failed transaction stored nothing and may succeed on a retry.
     is_retryable: bool,
+    is_overloaded: bool,
 }
 
 /// Returns whether the transaction that failed with this error can be retried from the start.
@@ -86,7 +90,9 @@ pub(crate) fn store_error(error: &Error) -> StoreError {
         | ErrorKind::ServerSelection { .. } => Some(StoreErrorKind::Unavailable),
         _ => None,
     };
-    classified(kind, ServerError { code, text, is_retryable: is_transient(error) })
+    // The driver also gives this label to each connection that it can't open, as during a failover.
+    let is_overloaded = code.is_some() && error.contains_label(OVERLOADED);
+    classified(kind, ServerError { code, text, is_retryable: is_transient(error), is_overloaded })
 }
 
 /// Returns the first write error in a command's response, or else its write concern error. The driver doesn't
@@ -96,14 +102,15 @@ pub(super) fn error_in(answer: &Document) -> Option<StoreError> {
     let error = first.or_else(|| answer.get("writeConcernError"))?.as_document()?;
     let code = error.get("code").and_then(number).and_then(|code| i32::try_from(code).ok());
     let text = error.get("errmsg").and_then(Bson::as_str).unwrap_or_default().to_owned();
-    Some(classified(
-        None,
-        ServerError { code, text, is_retryable: matches!(code, Some(WRITE_CONFLICT | CACHE_PRESSURE)) },
-    ))
+    let is_retryable = matches!(code, Some(WRITE_CONFLICT | CACHE_PRESSURE));
+    let labels = answer.get("errorLabels").and_then(Bson::as_array);
+    let is_overloaded = labels.is_some_and(|labels| labels.contains(&OVERLOADED.into()));
+    Some(classified(None, ServerError { code, text, is_retryable, is_overloaded }))
 }
 
 fn classified(kind: Option<StoreErrorKind>, answer: ServerError) -> StoreError {
     let kind = kind.unwrap_or(match answer.code {
+        _ if answer.is_overloaded => StoreErrorKind::Unavailable,
         Some(code) if DENIED.contains(&code) => StoreErrorKind::Denied,
         Some(code) if UNAVAILABLE.contains(&code) || SHARD_UNAVAILABLE.contains(&code) => {
             StoreErrorKind::Unavailable
@@ -113,6 +120,7 @@ fn classified(kind: Option<StoreErrorKind>, answer: ServerError) -> StoreError {
         _ => StoreErrorKind::Other,
     });
     let what = match kind {
+        _ if answer.is_overloaded => "MongoDB is overloaded; reduce the load, or enlarge the server",
         _ if answer.code == Some(TOO_LARGE_FOR_CACHE) => {
             "the transaction is too large for MongoDB's cache; write fewer or smaller documents and events in it, or enlarge the cache"
         }
@@ -144,10 +152,7 @@ pub(super) fn retryable_before_commit(error: StoreError) -> StoreError {
         return error;
     }
     match server_error(&error) {
-        Some(ServerError { code, text, .. }) => classified(
-            Some(error.kind()),
-            ServerError { code: *code, text: text.clone(), is_retryable: true },
-        ),
+        Some(answer) => classified(Some(error.kind()), ServerError { is_retryable: true, ..answer.clone() }),
         None => error,
     }
 }
@@ -166,8 +171,14 @@ pub(crate) fn is_cache_full(error: &StoreError) -> bool {
     matches!(code_of(error), Some(CACHE_PRESSURE | TOO_LARGE_FOR_CACHE))
 }
 
-/// Returns whether a transaction of the store may succeed on a retry. That includes duplicate keys: these
+/// Whether the server has shed the request. That says nothing about a commit, because the driver may have sent it before.
+pub(crate) fn is_overloaded(error: &StoreError) -> bool {
+    server_error(error).is_some_and(|answer| answer.is_overloaded)
+}
+
+/// Returns whether a transaction of the store may succeed on an immediate retry. That includes duplicate keys: these
 /// transactions read before they insert, so a duplicate means a lost race.
 pub(crate) fn is_retryable(error: &StoreError) -> bool {
-    server_error(error).is_some_and(|answer| answer.is_retryable || answer.code == Some(DUPLICATE_KEY))
+    !is_overloaded(error)
+        && server_error(error).is_some_and(|answer| answer.is_retryable || answer.code == Some(DUPLICATE_KEY))
 }

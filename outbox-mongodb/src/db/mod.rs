@@ -12,7 +12,7 @@ mod write;
 
 pub(crate) use error::{
     DUPLICATE_KEY, MAX_TIME_EXPIRED, NAMESPACE_EXISTS, NAMESPACE_NOT_FOUND, NO_SUCH_TRANSACTION,
-    WRITE_CONFLICT, code_of, is_cache_full, is_retryable, is_transient, store_error,
+    WRITE_CONFLICT, code_of, is_cache_full, is_overloaded, is_retryable, is_transient, store_error,
 };
 pub(crate) use query::Query;
 pub(crate) use transaction::{CommitError, MAX_TRANSACTION_BYTES, back_off_after_conflict};

@@ -1,6 +1,6 @@
 //! Why a save has failed.
 
-use crate::db::{WRITE_CONFLICT, code_of, store_error};
+use crate::db::{WRITE_CONFLICT, code_of, is_overloaded, store_error};
 use outbox_core::{EventError, MessageId, StoreError};
 
 /// The error of a failed save. Nothing is stored, unless [`is_unknown`](Self::is_unknown) returns `true`.
@@ -57,6 +57,14 @@ impl SaveError {
         match self {
             Self::Database(error) => is_write_conflict(error),
             Self::Store(error) => code_of(error) == Some(WRITE_CONFLICT),
+            _ => false,
+        }
+    }
+
+    pub(crate) fn is_overloaded(&self) -> bool {
+        match self {
+            Self::Database(error) => is_overloaded(&store_error(error)),
+            Self::Store(error) => is_overloaded(error),
             _ => false,
         }
     }

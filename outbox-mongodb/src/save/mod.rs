@@ -14,10 +14,12 @@ pub use transaction::Transaction;
 
 use crate::db::{Db, back_off_after_conflict};
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
-/// How long a save is retried after conflicts, or while the replica set elects a primary.
+/// How long a save is retried after conflicts, during an overload, or while the replica set elects a primary.
 const SAVE_RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+/// The shortest pause before a save is sent to an overloaded server again. Jitter can double it.
+const OVERLOAD_PAUSE: Duration = Duration::from_millis(500);
 
 pub(crate) async fn run<T, E, F>(db: &Db, mut work: impl FnMut(Transaction) -> F) -> Result<T, E>
 where
@@ -32,10 +34,16 @@ where
             Ok(value) => open.commit().await.map(|()| value).map_err(E::from),
             Err(error) => Err(open.abort().await.map_or_else(E::from, |()| error)),
         };
-        if result.is_ok() || !open.is_retryable() || started.elapsed() >= SAVE_RETRY_TIMEOUT {
+        if result.is_ok()
+            || !(open.is_retryable() || open.met_overload())
+            || started.elapsed() >= SAVE_RETRY_TIMEOUT
+        {
             return result;
         }
         drop(result);
+        if open.met_overload() {
+            sleep(OVERLOAD_PAUSE.mul_f64(1.0 + fastrand::f64())).await;
+        }
         conflicts += 1;
         back_off_after_conflict(conflicts).await;
     }

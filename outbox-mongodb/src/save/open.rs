@@ -97,6 +97,10 @@ impl OpenTransaction {
         matches!(self.tx.state().failure, Some(Failure::Error { is_write_conflict: true, .. }))
     }
 
+    pub(crate) fn met_overload(&self) -> bool {
+        matches!(self.tx.state().failure, Some(Failure::Error { is_overloaded: true, .. }))
+    }
+
     /// Whether the application has committed or aborted the session.
     pub(crate) fn was_ended(&self) -> bool {
         matches!(self.tx.state().failure, Some(Failure::Ended))

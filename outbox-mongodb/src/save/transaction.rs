@@ -43,6 +43,7 @@ pub(super) enum Failure {
         text: String,
         is_retryable: bool,
         is_write_conflict: bool,
+        is_overloaded: bool,
     },
     /// The application has committed or aborted the session.
     Ended,
@@ -195,6 +196,7 @@ impl Transaction {
             text: error.to_string(),
             is_retryable,
             is_write_conflict: error.is_write_conflict(),
+            is_overloaded: error.is_overloaded(),
         });
         error
     }
