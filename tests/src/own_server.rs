@@ -82,6 +82,11 @@ impl OwnServer {
         self.directory.join("tls").join(name)
     }
 
+    /// What the server has logged so far.
+    pub fn log(&self) -> String {
+        String::from_utf8_lossy(&fs::read(self.directory.join("log")).unwrap_or_default()).into_owned()
+    }
+
     fn script(&self) -> Command {
         let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts/servers/own.sh");
         let mut command = Command::new("bash");

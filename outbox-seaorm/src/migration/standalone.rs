@@ -6,12 +6,16 @@ use super::{
     repair::repair,
     run::{holds, run},
     script::Target,
-    status::{create_records, is_recorded, migration_states, record},
+    status::{create_records, is_recorded, readable_states, record},
     steps::{MigrationStep, STEPS},
 };
 use crate::{
     setup::{CheckTarget, is_only_in_later_schema},
-    sql::{Fault, fault},
+    sql::{
+        Fault,
+        access::{Access, access},
+        fault,
+    },
 };
 use outbox_core::spi::log;
 use sea_orm::{ConnectionTrait, DatabaseConnection, DatabaseTransaction, DbBackend, DbErr};
@@ -22,10 +26,14 @@ pub(super) async fn migrate(db: &DatabaseConnection, target: Target) -> Result<(
 }
 
 async fn try_to_migrate(db: &DatabaseConnection, target: Target) -> Result<(), DbErr> {
-    let states = migration_states(db, target.tables).await.unwrap_or_default();
+    let states = readable_states(db, target).await.unwrap_or_default();
     let was_recorded = |index: usize| states.get(index).is_some_and(|state| state.recorded_in.is_some());
-    let is_applied = (0..STEPS.len()).all(was_recorded)
-        && !lacks_columns(db, target).await?
+    let are_recorded = (0..STEPS.len()).all(was_recorded);
+    // A login that only saves may neither check nor repair the tables.
+    let (schema, outbox) = (target.tables.schema_name(), target.tables.raw("outbox"));
+    let only_saves = are_recorded && access(db, schema, &outbox, "payload").await? == Access::Denied;
+    let is_applied = are_recorded
+        && (only_saves || !lacks_columns(db, target).await?)
         && !is_only_in_later_schema(&CheckTarget { db, tables: target.tables }).await?;
     if !is_applied {
         // Each migration has its own transaction, so that none keeps a table locked while the next one waits.
@@ -34,6 +42,8 @@ async fn try_to_migrate(db: &DatabaseConnection, target: Target) -> Result<(), D
             let result = apply(&tx, target, step, was_recorded(index)).await;
             end_locked(tx, result).await?;
         }
+    } else if only_saves {
+        return Ok(());
     }
     repair(db, db, target.tables).await
 }

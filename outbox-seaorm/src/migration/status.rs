@@ -6,7 +6,12 @@ use super::{
 };
 use crate::{
     connection::cancel_safe,
-    sql::{Fault, fault, names::TableNames},
+    sql::{
+        Fault,
+        access::{Access, access},
+        fault,
+        names::TableNames,
+    },
 };
 use sea_orm::{ConnectionTrait, DatabaseConnection, DbBackend, DbErr, Statement};
 
@@ -36,14 +41,33 @@ pub async fn migration_states(
     db: &DatabaseConnection,
     tables: TableNames,
 ) -> Result<Vec<MigrationState>, DbErr> {
-    let standalone = standalone_table(Target { backend: db.get_database_backend(), tables });
+    let target = Target { backend: db.get_database_backend(), tables };
+    let states = cancel_safe(target.backend, readable_states(db, target)).await?;
+    if states.iter().any(|state| state.recorded_in.is_none()) {
+        // The others may be recorded in a table that this login may not read. Its error says so.
+        for table in [&standalone_table(target), MIGRATOR] {
+            cancel_safe(target.backend, versions(db, table)).await?;
+        }
+    }
+    Ok(states)
+}
+
+/// Lists the migrations with the records that this login may read.
+pub(super) async fn readable_states(
+    db: &DatabaseConnection,
+    target: Target,
+) -> Result<Vec<MigrationState>, DbErr> {
+    let Target { backend, tables } = target;
+    let schema = tables.schema_name().filter(|_| backend == DbBackend::Postgres);
     let mut recorded = Vec::new();
-    let mut denied = None;
-    for (name, table) in [(tables.raw(STANDALONE), &*standalone), (MIGRATOR.to_owned(), MIGRATOR)] {
-        match cancel_safe(db.get_database_backend(), versions(db, table)).await {
-            // MySQL denies access to a missing table, unless the login has privileges on the whole database.
-            Err(error) if fault(&error) == Fault::Denied => denied = Some(error),
-            versions => recorded.push((name, versions?)),
+    for (schema, name, table) in
+        [(schema, tables.raw(STANDALONE), &*standalone_table(target)), (None, MIGRATOR.to_owned(), MIGRATOR)]
+    {
+        if access(db, schema, &name, "version").await? == Access::Readable {
+            match versions(db, table).await {
+                Err(error) if fault(&error) == Fault::Denied => {}
+                versions => recorded.push((name, versions?)),
+            }
         }
     }
     let state = |step: &MigrationStep| {
@@ -51,11 +75,7 @@ pub async fn migration_states(
         let found = recorded.iter().find(|(_, versions)| versions.contains(&name));
         MigrationState { recorded_in: found.map(|(table, _)| table.clone()), name }
     };
-    let states: Vec<_> = STEPS.iter().map(state).collect();
-    match denied {
-        Some(error) if states.iter().any(|state| state.recorded_in.is_none()) => Err(error),
-        _ => Ok(states),
-    }
+    Ok(STEPS.iter().map(state).collect())
 }
 
 async fn versions(db: &DatabaseConnection, table: &str) -> Result<Vec<String>, DbErr> {

@@ -1,7 +1,13 @@
 //! Checks row-level security, the search path and the encoding on PostgreSQL. Other databases have none of these problems.
 
 use super::{CheckTarget, SetupResult, risk};
-use crate::sql::{Fault, fault, names::TABLES, setup as sql};
+use crate::sql::{
+    Fault,
+    access::{Access, access},
+    fault,
+    names::TABLES,
+    setup as sql,
+};
 use outbox_core::{
     RiskSeverity, SetupRisk,
     spi::{code, shell},
@@ -87,14 +93,14 @@ pub(super) async fn search_path(target: &CheckTarget<'_, impl ConnectionTrait>) 
             );
             let found = risk("outbox-shared", &bare, &what, why, &fix);
             risks.push(if has_tenants { found } else { found.warning() });
-        } else if index > 0 && is_abandoned(target, &schema, "TRUE").await? {
+        } else if index > 0 && is_abandoned(target, &bare, "TRUE").await? {
             let what = format!(
                 "events wait in the outbox of the schema {schema}, which has no relay and is later in the search path"
             );
             let why = "relays with this search path don't deliver them";
             let fix = format!("run a relay with the schema {schema} in its `TableNames`");
             let found = risk("outbox-hidden", &bare, &what, why, &fix);
-            risks.push(if is_abandoned(target, &schema, sql::IS_NO_RESTART).await? {
+            risks.push(if is_abandoned(target, &bare, sql::IS_NO_RESTART).await? {
                 found
             } else {
                 found.warning()
@@ -107,17 +113,22 @@ pub(super) async fn search_path(target: &CheckTarget<'_, impl ConnectionTrait>) 
 /// Whether events or deliveries that meet a condition wait in a schema without a relay.
 async fn is_abandoned(
     target: &CheckTarget<'_, impl ConnectionTrait>,
-    quoted_schema: &str,
+    schema: &str,
     condition: &str,
 ) -> Result<bool, DbErr> {
     let names = target.tables.for_backend(target.db.get_database_backend());
-    let in_schema = |table| format!("{quoted_schema}.{}", names.bare(table));
+    let in_schema = |table| format!("{}.{}", names.quoted(schema), names.bare(table));
     for table in ["outbox", "outbox_deliveries"] {
+        // An outbox that this login can't read belongs to another application.
+        if access(target.db, Some(schema), &target.tables.raw(table), "finished_at").await?
+            != Access::Readable
+        {
+            continue;
+        }
         let query =
             sql::is_abandoned(&in_schema(table), &in_schema("outbox_control"), &names.fill(condition));
         match target.db.execute_unprepared(&sql::with_index_plans(&query)).await {
             Ok(found) if found.rows_affected() > 0 => return Ok(true),
-            // An outbox that this login can't read belongs to another application.
             Err(error) if !matches!(fault(&error), Fault::Denied | Fault::Schema) => return Err(error),
             _ => {}
         }

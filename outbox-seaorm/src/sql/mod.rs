@@ -1,5 +1,6 @@
 //! The SQL that differs between databases. Outside this folder and `migration/`, all SQL works on every backend.
 
+pub(crate) mod access;
 pub(crate) mod cascades;
 pub(crate) mod commit_guard;
 pub(crate) mod control_kind;

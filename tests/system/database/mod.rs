@@ -59,6 +59,9 @@ mod setups;
 /// Setups that make a start fail.
 mod risks;
 
+/// Healthy starts, in which no statement fails.
+mod quiet_starts;
+
 /// Relays that meet a sequence of ids that is behind.
 mod switches;
 
