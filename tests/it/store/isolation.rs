@@ -12,9 +12,9 @@ use outbox_tests::{
     for_each_database,
     running::{Running, fast},
     subject::{Sql, Subject},
-    wait::until,
+    wait::{TIMEOUT, until},
 };
-use sea_orm::{ConnectionTrait, Statement, TransactionTrait};
+use sea_orm::{ConnectOptions, ConnectionTrait, Database, DatabaseConnection, Statement, TransactionTrait};
 use std::{
     error::Error,
     sync::{
@@ -26,7 +26,7 @@ use std::{
 use tokio::{
     sync::{oneshot, watch},
     task::JoinSet,
-    time::timeout,
+    time::{Instant, sleep, timeout},
 };
 
 for_each_database! {
@@ -41,7 +41,7 @@ for_each_database! {
 
 const PLACED: OrderPlaced = OrderPlaced { order_id: 1, total_cents: 100 };
 
-fn relay(db: sea_orm::DatabaseConnection, name: &str) -> Relay<SeaOrmStore> {
+fn relay(db: DatabaseConnection, name: &str) -> Relay<SeaOrmStore> {
     let accept = |event: OrderPlaced| async move {
         if event.order_id % 10 == 0 { Err(HandlerError::terminal("a tenth fails")) } else { Ok(()) }
     };
@@ -55,6 +55,15 @@ fn relay(db: sea_orm::DatabaseConnection, name: &str) -> Relay<SeaOrmStore> {
         ..RelayConfig::default()
     };
     Relay::new(SeaOrmStore::new(db), router).with_config(config)
+}
+
+/// Opens a pool for one of several busy writers. On a slow machine, SQLite's default of five seconds would turn the wait for
+/// its write lock into a failure. A real conflict fails without a wait.
+async fn patient_pool(database: &TestDatabase) -> DatabaseConnection {
+    let mut options = ConnectOptions::new(&database.url);
+    options.max_connections(10).acquire_timeout(TIMEOUT).sqlx_logging(false);
+    options.map_sqlx_sqlite_opts(|sqlite| sqlite.busy_timeout(TIMEOUT));
+    Database::connect(options).await.unwrap()
 }
 
 async fn a_relay_uses_read_committed_whatever_the_default_is(database: &TestDatabase) {
@@ -105,15 +114,16 @@ async fn producers_and_relays_do_not_disturb_each_other(database: &TestDatabase)
     let (stop, _) = tokio::sync::broadcast::channel::<()>(1);
     let mut running = Vec::new();
     for n in 0..relays {
-        let relay = relay(database.connect().await, &format!("relay-{n}"));
+        let relay = relay(patient_pool(database).await, &format!("relay-{n}"));
         let mut stopped = stop.subscribe();
         running.push(tokio::spawn(relay.run(async move { drop(stopped.recv().await) })));
     }
     let mut tasks = JoinSet::new();
     let (failed, mut failures) = oneshot::channel::<String>();
     let failed = Arc::new(std::sync::Mutex::new(Some(failed)));
+    let db = patient_pool(database).await;
     for producer in 0..producers {
-        let (db, failed) = (database.db.clone(), failed.clone());
+        let (db, failed) = (db.clone(), failed.clone());
         tasks.spawn(async move {
             for n in 0..saves {
                 if let Err(error) = Order::place(&format!("{producer}-{n}")).save(&db).await
@@ -177,11 +187,17 @@ async fn a_mark_is_retried_after_a_deadlock(database: &TestDatabase) {
 }
 
 /// Deletes all finished rows as soon as possible.
-async fn purge_until(store: SeaOrmStore, stopped: watch::Receiver<bool>) {
+async fn purge_until(store: SeaOrmStore, has_one_writer: bool, stopped: watch::Receiver<bool>) {
     while !*stopped.borrow() {
+        let began = Instant::now();
         for target in [PurgeTarget::Resolved, PurgeTarget::Dispatched, PurgeTarget::History] {
             let purge = Purge { target, older_than: Duration::ZERO, limit: 1_000 };
             store.purge(&purge).await.unwrap();
+        }
+        // SQLite has no queue, and the store's own gives up on a slow machine. Purges without a pause would then starve the
+        // other writers until their calls time out.
+        if has_one_writer {
+            sleep(began.elapsed()).await;
         }
     }
 }
@@ -193,7 +209,7 @@ async fn purges_conflict_with_no_other_transaction(database: &TestDatabase) {
     let letters = subject.append(&keyed.collect::<Vec<_>>()).await;
     let die = "UPDATE outbox SET status = 'dead', error_class = 'terminal', finished_at = created_at";
     database.db.execute_unprepared(die).await.unwrap();
-    let mut db = database.connect().await;
+    let mut db = patient_pool(database).await;
     let failed = Arc::new(AtomicUsize::new(0));
     let count = failed.clone();
     db.set_metric_callback(move |info| {
@@ -204,7 +220,8 @@ async fn purges_conflict_with_no_other_transaction(database: &TestDatabase) {
     let router = Router::builder().on("tests.accept", accept).build().unwrap();
     let running = Running::start(Relay::new(store.clone(), router).with_config(fast()));
     let (stop, stopped) = watch::channel(false);
-    let purging = tokio::spawn(purge_until(store.clone(), stopped));
+    let has_one_writer = !database.backend.has_concurrent_writers();
+    let purging = tokio::spawn(purge_until(store.clone(), has_one_writer, stopped));
     let mut operators = JoinSet::new();
     for letters in letters.chunks(150).map(<[_]>::to_vec) {
         let store = store.clone();
