@@ -8,7 +8,7 @@ use outbox_core::{
 };
 use outbox_seaorm::{Backfill, Batch, RelayConfig, StartOptions, prelude::*};
 use outbox_tests::{command::outbox, database::TestDatabase, for_each_database, running::fast};
-use sea_orm::{Condition, ConnectionTrait};
+use sea_orm::Condition;
 use std::{
     future::{Ready, ready},
     sync::{

@@ -14,6 +14,7 @@ use outbox_core::{
     spi::{BackfillDefinition, Control, test_time},
 };
 use sea_orm::{ConnectionTrait, DbErr};
+use serde_json::json;
 use std::{collections::BTreeMap, sync::Arc};
 use tokio::sync::watch;
 
@@ -95,7 +96,7 @@ pub(crate) async fn write(
     tx: &GuardedTransaction,
     run: &BackfillRun,
 ) -> Result<(), DbErr> {
-    let params = store.now().with("name", &*run.name).with("run", serde_json::json!(run).to_string());
+    let params = store.now().with("name", &*run.name).with("run", json!(run).to_string());
     store.execute(tx, WRITE, &params).await.map(drop)
 }
 
@@ -138,7 +139,7 @@ pub(crate) async fn start_once(
     if read(store, name).await?.is_some() {
         return Ok(false);
     }
-    let run = BackfillRun::new(name, Some(definition), by, clock(store).await?).to_stored();
+    let run = json!(BackfillRun::new(name, Some(definition), by, clock(store).await?)).to_string();
     let tx = store.begin().await?;
     if super::compare_and_set(store, &tx, (ControlKind::Backfill, name), None, &run).await? {
         tx.commit().await.map(|()| true)
