@@ -136,8 +136,8 @@ postgres() {
 }
 
 mongodb() {
-  # That test sets a router's clock with libfaketime, which deadlocks with the allocator of MongoDB 8 at the start.
-  scripts/servers/with.sh mongodb 8 scripts/test.sh mongodb -E 'not test(the_promises_hold_through_the_faults_of_a_cluster)' "$@"
+  # libfaketime, which sets a router's clock ahead, deadlocks with the allocator of MongoDB 8 at the start.
+  OUTBOX_TEST_ROUTER_SKEW='' scripts/servers/with.sh mongodb 8 scripts/test.sh mongodb "$@"
 }
 
 rabbitmq() {

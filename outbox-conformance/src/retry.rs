@@ -141,7 +141,7 @@ pub async fn an_early_retry_keeps_the_order_of_a_key(subject: &impl Subject) {
     mark(subject, request.token, &rows, &failed("down", Progress::new()), at(0)).await;
     let claimed = async |second| {
         let request = super::request(10);
-        super::ids(&subject.store().claim_ordered(&request, BESIDE).at(0).at(second).await.unwrap().rows)
+        super::ids(&subject.store().claim_ordered(&request, BESIDE).at(second).await.unwrap().rows)
     };
     assert_eq!(claimed(1).await, []);
     assert_eq!(retry(subject, 60, 10, 2).await.rows, 1, "those behind it wait as before");

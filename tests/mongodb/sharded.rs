@@ -109,9 +109,13 @@ async fn the_conformance_suite_and_the_saves_pass_through_two_routers() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_promises_hold_through_the_faults_of_a_cluster() {
-    let mut cluster = Cluster::start("+600").await;
+    // `scripts/checks.sh mongodb` sets it to nothing.
+    let skew = std::env::var("OUTBOX_TEST_ROUTER_SKEW").unwrap_or_else(|_| "+600".to_owned());
+    let mut cluster = Cluster::start(&skew).await;
     let mongo = cluster.shop().await;
-    the_time_is_that_of_the_shard(&cluster).await;
+    if !skew.is_empty() {
+        the_time_is_that_of_the_shard(&cluster).await;
+    }
     Box::pin(a_tx_through_another_router_sees_its_save(&cluster, &mongo)).await;
     Box::pin(a_handler_waits_for_a_late_commit(&cluster, &mongo)).await;
     Box::pin(given_states_have_linearizable_reads(&mongo)).await;

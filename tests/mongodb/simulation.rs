@@ -42,7 +42,7 @@ async fn seeds_keep_the_promises() {
         mongo = mongo.emptied().await;
         let stores = [mongo.store.clone(), mongo.store.received()];
         stores[1].migrate().await.unwrap();
-        // Saves and replays use the database's clock. Their rows are due at once while virtual time is ahead of it.
+        // Saves use the database's clock. Their rows are due at once while virtual time is ahead of it.
         let epoch = Utc::now().trunc_subsecs(0) + TimeDelta::hours(1);
         let collections = Collections { stores, runtime: Handle::current(), epoch };
         let report =

@@ -189,6 +189,5 @@ async fn a_test_relay_calls_a_failing_handler_about_as_often_as_a_running_relay(
     TestRelay::new(test, of_test.router().build().unwrap()).run_for(span).await;
 
     let (expected, calls) = (of_running.calls().len(), of_test.calls().len());
-    eprintln!("XX {expected} {calls} {} {}", of_running.flagged(), of_test.flagged());
-    assert!((expected / 2..expected * 2).contains(&calls), "{calls} calls instead of about {expected}");
+    assert!(calls.abs_diff(expected) < expected / 4, "{calls} calls instead of about {expected}");
 }

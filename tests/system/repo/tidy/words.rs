@@ -126,10 +126,9 @@ fn the_application_clock_is_read_in_few_places() {
             "outbox-core/src/clock.rs",
             "outbox-core/src/consume/jump.rs",
             "outbox-core/src/consume/receiver/retention.rs",
+            "outbox-core/src/handler/context.rs",
             "outbox-core/src/observe/mod.rs",
             "outbox-core/src/raise/envelope.rs",
-            // How late an occurrence is stored by a pass at a given time.
-            "outbox-core/src/relay/upkeep/schedules.rs",
             "outbox-core/src/test_clock.rs",
             // Compares it with the database's clock.
             "outbox-seaorm/src/doctor/server.rs",
