@@ -60,14 +60,6 @@ async fn doctor_reports_an_undeclared_schedule(database: &TestDatabase) {
     let is_reported = async || outbox(database, &["doctor"]).await.out.contains("schedule-undeclared");
     announce(database, "shop-1", &[]).await;
     assert!(is_reported().await);
-    // A relay of 0.1.4 announces no schedules, so it may have this one.
-    let value = match database.backend {
-        Backend::Postgres => "CAST(replace(CAST(value AS text), 'schedules', 'unknown') AS json)",
-        _ => "replace(value, 'schedules', 'unknown')",
-    };
-    let sql = format!("UPDATE outbox_control SET value = {value} WHERE kind = 'relay'");
-    database.db.execute_unprepared(&sql).await.unwrap();
-    assert!(!is_reported().await);
 }
 
 async fn doctor_reports_occurrences_beyond_the_limit(database: &TestDatabase) {

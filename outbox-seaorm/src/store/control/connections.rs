@@ -6,7 +6,12 @@ use crate::{
         ConnectionBudget, ConnectionDemand, ConnectionLimit, ConnectionUsage, LimitScope, LiveDemands,
         OwnPools, Sharing, Shortage, login, open_connections,
     },
-    sql::{control_kind::ControlKind, limits::LimitsSql, template::Params},
+    sql::{
+        access::{Access, access},
+        control_kind::ControlKind,
+        limits::LimitsSql,
+        template::Params,
+    },
     store::SeaOrmStore,
 };
 use outbox_core::spi::log;
@@ -61,7 +66,12 @@ pub(in crate::store) async fn choose_pools(store: &SeaOrmStore) {
     let Ok(session) = read_limits(store, &pools.application, sql, &demand.login).await else { return };
     let counted = count_foreign_sessions(store, &pools.application, session.limits).await;
     // A new database has no tables yet, and so no relays.
-    if let Ok(rows) = read_all(store, &pools.application).await {
+    let tables = store.names.names();
+    let control =
+        access(&pools.application, tables.schema_name(), &tables.raw("outbox_control"), "value").await;
+    if control.is_ok_and(|control| control == Access::Readable)
+        && let Ok(rows) = read_all(store, &pools.application).await
+    {
         follow_relays(store, &rows);
     }
     let sharing = budget.record_sessions(&counted);
