@@ -16,7 +16,7 @@ use outbox_core::{
     spi::{Assembled, Preparation, Startup, Stores},
 };
 use sea_orm::{DatabaseConnection, DbErr};
-use std::{fmt, future::Future};
+use std::fmt;
 
 /// Creates or updates the outbox tables, and starts a relay with all functions that have [`#[handler]`](crate::handler).
 ///

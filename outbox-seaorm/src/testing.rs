@@ -15,7 +15,7 @@ pub use outbox_core::testing::*;
 use outbox_core::{OutboxRow, StoreError, spi::delivery::Table};
 use parking_lot::Mutex;
 use sea_orm::ModelTrait;
-use std::{future::Future, sync::Arc};
+use std::sync::Arc;
 
 /// Returns the unsaved events of an aggregate. Closures passed to `raise_with` build their events from `saved`.
 ///

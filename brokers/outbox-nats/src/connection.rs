@@ -16,7 +16,6 @@ use outbox_core::{
 use std::{
     collections::BTreeMap,
     fmt::Display,
-    future::Future,
     time::{Duration, Instant},
 };
 use tokio::sync::watch;

@@ -10,7 +10,6 @@ use outbox_core::{
 };
 use std::{
     fmt,
-    future::Future,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},

@@ -18,7 +18,7 @@ use crate::{
     risk::{SetupRisk, SetupRisks},
     router::Router,
 };
-use std::{fmt, future::Future, sync::Arc, time::Duration};
+use std::{fmt, sync::Arc, time::Duration};
 use tokio::{
     sync::{oneshot, watch},
     time::timeout,

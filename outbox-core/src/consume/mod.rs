@@ -32,7 +32,7 @@ pub use store::{InboundStore, PositionChange};
 pub use text::bytes_as_text;
 
 use crate::publish::PublishError;
-use std::{collections::BTreeSet, error::Error, fmt, future::Future, time::Duration};
+use std::{collections::BTreeSet, error::Error, fmt, time::Duration};
 
 /// Where a subscription continues: the next offset of each partition.
 pub type Positions = std::collections::BTreeMap<String, u64>;

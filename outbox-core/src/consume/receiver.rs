@@ -25,7 +25,7 @@ use crate::{
     wake::wake_relays_of,
 };
 use chrono::{DateTime, Utc};
-use std::{collections::BTreeSet, convert::Infallible, future::Future, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, convert::Infallible, sync::Arc, time::Duration};
 use tokio::{
     sync::{oneshot, watch},
     time::{Instant, sleep, timeout},

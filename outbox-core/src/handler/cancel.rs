@@ -1,7 +1,6 @@
 //! Lets a store clean up after application code that the relay cancels, such as a handler that has timed out.
 
 use std::{
-    future::Future,
     pin::Pin,
     task::{Context, Poll},
 };

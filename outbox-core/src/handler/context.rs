@@ -10,7 +10,7 @@ use crate::{
     row::{ClaimedRow, LeaseToken},
 };
 use chrono::{DateTime, Utc};
-use std::{collections::BTreeMap, future::Future, sync::Arc, time::Instant};
+use std::{collections::BTreeMap, sync::Arc, time::Instant};
 use tokio::sync::watch;
 
 /// The metadata of the message that is being handled. Cheap to clone.

@@ -6,7 +6,6 @@ use parking_lot::Mutex;
 use std::{
     any::Any,
     fmt,
-    future::Future,
     pin::Pin,
     sync::{
         Arc, Weak,

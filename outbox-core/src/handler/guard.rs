@@ -8,7 +8,6 @@ use crate::{
     row::{ErrorClass, Failure},
 };
 use std::{
-    future::Future,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},

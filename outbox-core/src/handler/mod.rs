@@ -31,7 +31,7 @@ pub(crate) use guard::{ErasedHandler, call_and_finish, catch_panic, run_handler}
 pub(crate) use step::{NOT_STORED, StepFunctions, StepRunner, StepSlot};
 
 use crate::event::OutboxEvent;
-use std::{future::Future, pin::Pin};
+use std::pin::Pin;
 
 /// A boxed handler call.
 pub type HandlerFuture = Pin<Box<dyn Future<Output = Result<(), HandlerError>> + Send + 'static>>;

@@ -6,7 +6,7 @@ use crate::{
     panics::call_observer,
     store::{STORE_TIMEOUT, StoreError, with_time_limit},
 };
-use std::{fmt, future::Future, pin::pin, time::Duration};
+use std::{fmt, pin::pin, time::Duration};
 use tokio::time::interval;
 
 type OnSignals = Box<dyn Fn(&Signals) + Send + Sync>;

@@ -9,7 +9,6 @@ use crate::{
         delivery::{Table, event_type_of, key_of, split_queue_name},
     },
 };
-use std::future::Future;
 
 impl Table {
     /// Converts a stored row into the form that operators see. A row of a per-handler queue gets negative ids, and the

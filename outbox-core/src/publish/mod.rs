@@ -22,7 +22,7 @@ pub(crate) use publication::AnyPublication;
 pub use publication::Publication;
 
 use crate::risk::SetupRisk;
-use std::{collections::BTreeSet, error::Error, fmt, future::Future, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, error::Error, fmt, sync::Arc, time::Duration};
 
 /// The timeout for publishing a message. A publisher must return within this time, and must not send the
 /// message afterwards.

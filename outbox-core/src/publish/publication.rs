@@ -14,7 +14,6 @@ use crate::{
 use std::{
     collections::BTreeSet,
     fmt,
-    future::Future,
     pin::Pin,
     sync::{Arc, OnceLock},
 };

@@ -5,7 +5,7 @@
 //! [`MessageContext::scope`](crate::MessageContext::scope) there.
 
 use crate::{event::MessageId, raise::trace::TraceContext};
-use std::{collections::BTreeMap, fmt, future::Future, sync::Arc};
+use std::{collections::BTreeMap, fmt, sync::Arc};
 
 /// The metadata that newly raised events inherit from the handled message or the current request.
 #[derive(Clone, Default)]

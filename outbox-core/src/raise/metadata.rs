@@ -1,7 +1,7 @@
 //! Metadata for all events of a request.
 
 use super::cause::{self, Cause};
-use std::{future::Future, sync::Arc};
+use std::sync::Arc;
 
 /// A correlation id and headers for all events that a part of your program raises, such as an HTTP request.
 ///

@@ -64,11 +64,7 @@ use crate::{
     store::{Control, LOCK_TIMEOUT, OutboxStore, RegistryUpdate, StoreError, with_time_limit},
 };
 use shutdown::Shutdown;
-use std::{
-    fmt,
-    future::{Future, pending},
-    sync::Arc,
-};
+use std::{fmt, future::pending, sync::Arc};
 
 /// Delivers rows of the outbox to their handlers.
 ///

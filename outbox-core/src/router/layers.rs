@@ -10,7 +10,7 @@ use crate::{
 use std::{
     error::Error,
     fmt,
-    future::{Future, poll_fn},
+    future::poll_fn,
     iter::successors,
     pin::Pin,
     sync::Arc,

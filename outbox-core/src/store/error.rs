@@ -1,7 +1,7 @@
 //! Errors of a store.
 
 use crate::row::RowId;
-use std::{collections::BTreeSet, error::Error, fmt, future::Future, time::Duration};
+use std::{collections::BTreeSet, error::Error, fmt, time::Duration};
 use tokio::time::timeout;
 
 /// The kind of a [`StoreError`], which decides what the relay does about it.

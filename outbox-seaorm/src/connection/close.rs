@@ -3,7 +3,7 @@
 use crate::sql::{explain_begin, immediate};
 use outbox_core::spi::Canceller;
 use sea_orm::{ConnectionTrait, DbBackend, DbErr, TransactionTrait};
-use std::{future::Future, ops::Deref, sync::LazyLock};
+use std::{ops::Deref, sync::LazyLock};
 use tokio::runtime::{Builder, Handle};
 
 /// A runtime that has shut down, and so drops each new task immediately.

@@ -5,7 +5,6 @@
 //! inside the transaction. A cancelled `begin` can instead end one level too many.
 
 use std::{
-    future::Future,
     panic::{AssertUnwindSafe, catch_unwind},
     pin::Pin,
     sync::atomic::{AtomicBool, Ordering::SeqCst},

@@ -22,7 +22,7 @@ use crate::sql::{is_read_only, is_unknown_session, probe::ServerState};
 use outbox_core::spi::log;
 use parking_lot::Mutex;
 use sea_orm::{ConnAcquireErr, DatabaseConnection, DbErr, RuntimeErr};
-use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
+use std::{pin::Pin, sync::Arc, time::Duration};
 use tokio::{
     runtime::Handle,
     time::{Instant, sleep, timeout},

@@ -21,7 +21,6 @@ use sea_orm::{
 };
 use sea_orm_migration::async_trait;
 use std::{
-    future::Future,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::SeqCst},

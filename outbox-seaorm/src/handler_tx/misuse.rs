@@ -7,11 +7,7 @@ use sea_orm::{
     AccessMode, ConnectionTrait, DbBackend, DbErr, ExecResult, IsolationLevel, QueryResult, Statement,
     TransactionError, TransactionOptions, TransactionTrait, prelude::async_trait::async_trait,
 };
-use std::{
-    fmt,
-    future::{Future, Ready},
-    pin::Pin,
-};
+use std::{fmt, future::Ready, pin::Pin};
 
 /// A trait that is never implemented, and carries the compile error for a `Tx` that is used without `begin`.
 ///

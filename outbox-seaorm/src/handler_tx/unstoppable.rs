@@ -1,7 +1,7 @@
 //! Runs a database request to completion even if its handler call is cancelled.
 
 use crate::connection::runtime;
-use std::{future::Future, pin::Pin};
+use std::pin::Pin;
 
 /// Awaits `work`. If this future is dropped, a background task runs `work` to completion.
 ///

@@ -5,7 +5,7 @@ use sea_orm::{
     DatabaseConnection, DbErr, RuntimeErr,
     sqlx::{Error, Executor, postgres::PgListener},
 };
-use std::{collections::BTreeSet, future::Future, io::ErrorKind, iter, time::Duration};
+use std::{collections::BTreeSet, io::ErrorKind, iter, time::Duration};
 use tokio::time::timeout;
 
 /// The idle time after which the listening connection is pinged, and the timeout of each request on it.

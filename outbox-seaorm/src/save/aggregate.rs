@@ -4,7 +4,6 @@ use super::SaveError;
 use crate::sql::names::TableNames;
 use outbox_core::EventBuffer;
 use sea_orm::{ActiveModelTrait, ConnectionTrait, IntoActiveModel, ModelTrait, TransactionTrait};
-use std::future::Future;
 
 /// Pairs of a header's name and the field name of its column.
 pub(crate) type HeaderColumns = &'static [(&'static str, &'static str)];

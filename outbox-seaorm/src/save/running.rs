@@ -2,7 +2,7 @@
 
 use super::{is_executor, is_transaction};
 use parking_lot::Mutex;
-use std::{collections::BTreeMap, future::Future, ops::Range, sync::Arc};
+use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 tokio::task_local! {
     /// The memory of the transactions for which this future holds the mutex that serializes saves. It makes that

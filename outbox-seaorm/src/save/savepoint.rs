@@ -10,7 +10,6 @@ use super::{
 };
 use crate::sql::{Fault, fault, rejects_values};
 use sea_orm::{ConnectionTrait, DbBackend, DbErr};
-use std::future::Future;
 
 /// Creates a savepoint with raw SQL, so that the following writes can be undone. A savepoint that is never ended is
 /// harmless, and disappears with its transaction.

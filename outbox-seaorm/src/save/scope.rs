@@ -9,7 +9,7 @@ use crate::sql::names::TableNames;
 use outbox_core::Envelope;
 use parking_lot::Mutex;
 use sea_orm::ConnectionTrait;
-use std::{any::Any, future::Future, sync::Arc};
+use std::{any::Any, sync::Arc};
 
 tokio::task_local! {
     static WITHOUT_EVENTS: ();

@@ -6,7 +6,7 @@ use super::{
 };
 use outbox_core::MessageId;
 use sea_orm::{ConnectionTrait, DatabaseTransaction, TransactionSession, TransactionTrait};
-use std::{fmt, future::Future, pin::Pin};
+use std::{fmt, pin::Pin};
 
 /// Saves several aggregates of any types in one transaction: all of them with all their events, or nothing.
 ///

@@ -1,7 +1,7 @@
 //! Retries deadlocks, serialization failures and busy databases.
 
 use outbox_core::{StoreError, StoreErrorKind, operate::OperateError, spi::log};
-use std::{fmt::Display, future::Future, time::Duration};
+use std::{fmt::Display, time::Duration};
 
 const MAX_ATTEMPTS: u32 = 5;
 const BASE_BACKOFF: Duration = Duration::from_millis(10);

@@ -32,7 +32,7 @@ use crate::{
         MAX_CIRCUIT_WAIT, MAX_FIRST_PURGE_DELAY, PURGE_INTERVAL,
     },
 };
-use std::{future::Future, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 use tokio::{
     sync::watch,
     time::{Instant, timeout},

@@ -27,7 +27,7 @@ use sea_orm::{
     IntoActiveModel, Iterable, ModelTrait, QueryFilter, Related, RelatedSelfVia, RelationDef,
     sea_query::{DynIden, ValueTuple},
 };
-use std::{any::TypeId, collections::HashSet, future::Future};
+use std::{any::TypeId, collections::HashSet};
 
 /// Returns the map key under which `before_save` records for `after_save` whether a many-to-many junction row already
 /// exists, or `None` if no check is needed.

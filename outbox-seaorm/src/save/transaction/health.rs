@@ -4,12 +4,9 @@ use super::Notice;
 use crate::{save::wake::DueOutboxes, sql::undoes_transaction};
 use parking_lot::Mutex;
 use sea_orm::DbErr;
-use std::{
-    future::Future,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering::SeqCst},
-    },
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering::SeqCst},
 };
 
 /// The error message for each reason why a transaction is unusable, indexed by the reason's numeric code minus one.

@@ -27,7 +27,7 @@ use sea_orm::{
 };
 use sea_orm_migration::async_trait;
 use statement::StatementInfo;
-use std::{cell::Cell, fmt, future::Future, pin::Pin, sync::Arc};
+use std::{cell::Cell, fmt, pin::Pin, sync::Arc};
 
 /// A transaction for several saves, or for a save together with other queries.
 ///

@@ -4,7 +4,7 @@
 //! backend, and the transaction takes the notice in that call. Other connections ignore it.
 
 use sea_orm::ConnectionTrait;
-use std::{cell::Cell, future::Future};
+use std::cell::Cell;
 
 /// A step of a save that no statement shows.
 #[derive(Clone, Copy)]

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::save::on_save::change::OnSaveEntity;
 use sea_orm::{ConnectionTrait, DbBackend, DbErr, QueryFilter, sea_query::OnConflict};
-use std::{future::Future, pin::Pin, slice};
+use std::{pin::Pin, slice};
 
 type Outcome<M> = Result<Upserted<M>, DbErr>;
 
