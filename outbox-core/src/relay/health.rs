@@ -3,7 +3,7 @@
 use crate::{clock::now, origin::Origin, tuning::STALLED_AFTER};
 use parking_lot::Mutex;
 use serde::{Serialize, Serializer};
-use std::{fmt::Display, sync::Arc, time::Instant};
+use std::{fmt::Display, mem::DropGuard, sync::Arc, time::Instant};
 
 /// Reports the health of a relay; see [`Relay::health`](super::Relay::health). Clones share the state.
 ///
@@ -193,9 +193,15 @@ impl RelayHealth {
     }
 
     /// Reports the relay as running until the returned guard is dropped.
-    pub(crate) fn started(&self) -> RunningGuard {
+    pub(crate) fn started(&self) -> impl Drop + use<> {
         self.0.lock().running += 1;
-        RunningGuard(self.clone())
+        DropGuard::new(self.clone(), |health| {
+            let mut state = health.0.lock();
+            state.running = state.running.saturating_sub(1);
+            state.busy_since = None;
+            state.blocked = None;
+            state.failing.clear();
+        })
     }
 
     /// Records the result of an operation. A failure is cleared only by a success of the same operation, because a
@@ -228,19 +234,6 @@ impl RelayHealth {
     /// Records the start or the end of a step of the relay's loop, so that stalls can be detected.
     pub(crate) fn set_busy(&self, busy: bool) {
         self.0.lock().busy_since = busy.then(now);
-    }
-}
-
-#[derive(Debug)]
-pub(crate) struct RunningGuard(RelayHealth);
-
-impl Drop for RunningGuard {
-    fn drop(&mut self) {
-        let mut state = self.0.0.lock();
-        state.running = state.running.saturating_sub(1);
-        state.busy_since = None;
-        state.blocked = None;
-        state.failing.clear();
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::{Relay, RelayError, RelayHealth};
 use crate::{origin::Origin, store::OutboxStore};
+use std::mem::DropGuard;
 use tokio::{
     sync::{oneshot, watch},
     task::JoinSet,
@@ -50,17 +51,6 @@ impl<E: 'static> Task<E> {
     }
 }
 
-/// Stops the tasks if the future that starts them is dropped.
-struct StopGuard(Option<watch::Sender<bool>>);
-
-impl Drop for StopGuard {
-    fn drop(&mut self) {
-        if let Some(stop) = self.0.take() {
-            stop.send_replace(true);
-        }
-    }
-}
-
 /// Spawns the tasks, and returns when all have started. If one fails, it stops the others and returns that error.
 pub(crate) async fn spawn_all<E: From<RelayError> + Send + 'static>(
     tasks: Vec<Task<E>>,
@@ -69,7 +59,8 @@ pub(crate) async fn spawn_all<E: From<RelayError> + Send + 'static>(
     let (stopped, has_stopped) = watch::channel(false);
     let health = RelayHealth::of_all(tasks.iter().filter_map(|task| task.health.clone()).collect());
     let handle = RelayHandle { health, stop: stop.clone(), has_stopped };
-    let mut guard = StopGuard(Some(stop.clone()));
+    // Stops the tasks if this future is dropped.
+    let guard = DropGuard::new(stop.clone(), |stop| _ = stop.send_replace(true));
     let (started, has_started) = oneshot::channel();
     let supervisor = tokio::spawn(Origin::inherit(async move {
         supervise(tasks, stop, started).await?;
@@ -83,7 +74,7 @@ pub(crate) async fn spawn_all<E: From<RelayError> + Send + 'static>(
             .and_then(Result::err)
             .unwrap_or_else(|| RelayError::Aborted.into()));
     }
-    guard.0 = None;
+    drop(DropGuard::dismiss(guard));
     Ok(handle)
 }
 

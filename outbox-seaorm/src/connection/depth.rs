@@ -5,8 +5,8 @@
 //! inside the transaction. A cancelled `begin` can instead end one level too many.
 
 use std::{
+    mem::DropGuard,
     panic::{AssertUnwindSafe, catch_unwind},
-    pin::Pin,
     sync::atomic::{AtomicBool, Ordering::SeqCst},
 };
 
@@ -34,18 +34,12 @@ impl DepthWatch {
 
     /// Awaits the creation or the end of a savepoint. Cancelling it loses the count.
     pub(super) async fn change<F: Future>(&self, work: F) -> F::Output {
-        struct Change<'a, F>(&'a DepthWatch, Option<Pin<Box<F>>>);
-        impl<F> Drop for Change<'_, F> {
-            fn drop(&mut self) {
-                if let Some(work) = self.1.take() {
-                    self.0.is_lost.store(true, SeqCst);
-                    self.0.drop_level(|| drop(work));
-                }
-            }
-        }
-        let mut change = Change(self, None);
-        let output = change.1.insert(Box::pin(work)).await;
-        change.1 = None;
+        let mut work = DropGuard::new(Box::pin(work), |work| {
+            self.set_lost();
+            self.drop_level(|| drop(work));
+        });
+        let output = work.as_mut().await;
+        drop(DropGuard::dismiss(work));
         output
     }
 }

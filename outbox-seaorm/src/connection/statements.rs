@@ -7,7 +7,7 @@ use super::{
 use crate::sql::probe::sql_prefix;
 use sea_orm::{ConnectionTrait, DbBackend, DbErr, ExecResult, QueryResult, Statement};
 use sea_orm_migration::async_trait;
-use std::{pin::Pin, time::Duration};
+use std::{mem::DropGuard, time::Duration};
 use tokio::time::Instant;
 
 /// The time without a response after which a query is assumed to wait for a table lock.
@@ -59,25 +59,16 @@ where
     if !breaks_when_dropped(pool.get_database_backend()) {
         return query.await;
     }
-    let mut pending = PendingRead { query: None, started_at: Instant::now() };
-    let result = pending.query.insert(query).await;
-    pending.query = None;
-    result
-}
-
-/// A guard around a running query. If it is dropped while the query is blocked, a background task finishes the query.
-struct PendingRead<T: Send + 'static> {
-    query: Option<Pin<Box<dyn Future<Output = T> + Send>>>,
-    started_at: Instant,
-}
-
-impl<T: Send + 'static> Drop for PendingRead<T> {
-    fn drop(&mut self) {
-        if let Some(query) = self.query.take()
-            && self.started_at.elapsed() >= BLOCKED_AFTER
+    let started_at = Instant::now();
+    // A background task finishes a query that is cancelled while it is blocked.
+    let mut query = DropGuard::new(query, move |query| {
+        if started_at.elapsed() >= BLOCKED_AFTER
             && let Some(runtime) = runtime()
         {
             runtime.spawn(query);
         }
-    }
+    });
+    let result = query.as_mut().await;
+    drop(DropGuard::dismiss(query));
+    result
 }

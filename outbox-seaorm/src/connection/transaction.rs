@@ -21,6 +21,7 @@ use sea_orm::{
 };
 use sea_orm_migration::async_trait;
 use std::{
+    mem::DropGuard,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::SeqCst},
@@ -75,17 +76,6 @@ struct Session {
     /// settings.
     is_retired: AtomicBool,
     depth: DepthWatch,
-}
-
-/// A guard that flags the session as interrupted if it is dropped before a statement's response arrives.
-struct InterruptionGuard<'a>(Option<&'a Session>);
-
-impl Drop for InterruptionGuard<'_> {
-    fn drop(&mut self) {
-        if let Some(session) = self.0 {
-            session.was_interrupted.store(true, SeqCst);
-        }
-    }
 }
 
 impl WatchedPool {
@@ -335,10 +325,10 @@ impl GuardedTransaction {
 
 impl Session {
     async fn run<T>(&self, work: impl Future<Output = Result<T, DbErr>>) -> Result<T, DbErr> {
-        let mut guard = InterruptionGuard(Some(self));
+        let interruption = DropGuard::new((), |()| self.was_interrupted.store(true, SeqCst));
         let result = work.await;
         if !result.as_ref().is_err_and(is_unresponsive) {
-            guard.0 = None;
+            DropGuard::dismiss(interruption);
         }
         match &result {
             Ok(_) if !breaks_when_dropped(self.backend) => self.was_interrupted.store(false, SeqCst),

@@ -15,6 +15,7 @@ use futures_util::{
 };
 use outbox_core::consume::{BATCH_BYTES, Received};
 use std::{
+    mem::DropGuard,
     sync::{
         Arc,
         atomic::{AtomicU32, Ordering::Relaxed},
@@ -44,15 +45,6 @@ pub(super) struct Open {
     _release: JoinSet<()>,
     _renewal: Option<Renewal>,
     shared: Arc<Shared>,
-}
-
-/// A guard that clears the `is_receiving` flag when `receive` returns or is cancelled.
-struct ReceiveGuard(watch::Sender<bool>);
-
-impl Drop for ReceiveGuard {
-    fn drop(&mut self) {
-        self.0.send_replace(false);
-    }
 }
 
 impl Open {
@@ -105,7 +97,7 @@ impl Open {
         self.failure.take().map_or(Ok(()), Err)?;
         self.check_connection()?;
         self.is_receiving.send_replace(true);
-        let _receiving = ReceiveGuard(self.is_receiving.clone());
+        let _receiving = DropGuard::new(self.is_receiving.clone(), |flag| _ = flag.send_replace(false));
         self.waiting.extend(self.idle.drain(..).map(|receiver| receiver.next().boxed()));
         // The consumer has capacity for `limit` messages. Any more would sit in the client until their locks expire.
         let credit = limit.min(MAX_BUFFERED_FRAMES) / self.waiting.len().max(1);

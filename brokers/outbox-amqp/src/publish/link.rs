@@ -15,6 +15,7 @@ use fe2o3_amqp::{
 use futures_util::FutureExt;
 use outbox_core::publish::PUBLISH_TIMEOUT;
 use std::{
+    mem::DropGuard,
     sync::{
         Arc, OnceLock,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -58,16 +59,6 @@ pub(super) struct Link {
     is_retired: AtomicBool,
 }
 
-/// A guard that aborts the connection if the wait for a confirmation is abandoned. The message could otherwise remain
-/// in the client's buffer and be sent later.
-struct AbortGuard<'a>(Option<&'a Connection>);
-
-impl Drop for AbortGuard<'_> {
-    fn drop(&mut self) {
-        self.0.into_iter().for_each(Connection::abort);
-    }
-}
-
 impl Link {
     pub(super) async fn attach(connection: Arc<Connection>, node: Node, max_bytes: u64) -> Result<Self> {
         let renewal = connection.authorize(&node).await?;
@@ -91,14 +82,15 @@ impl Link {
             return Err(Fault::other("it takes no messages; the queue or the disk may be full"));
         };
         let outcome = outcome?;
-        let mut abort_guard = AbortGuard(Some(&self.connection));
+        // If the wait is abandoned, the message could remain in the client's buffer and be sent later.
+        let abort_guard = DropGuard::new((), |()| self.connection.abort());
         let outcome = tokio::select! {
             biased;
             outcome = outcome => outcome.map_err(|error| self.record_end(error.into())),
             fault = self.ended() => Err(fault),
             () = sleep_until(deadline.to_confirm) => return Err(Fault::other("it doesn't confirm messages")),
         };
-        abort_guard.0 = None;
+        DropGuard::dismiss(abort_guard);
         // Retire the link if access was denied, because a new link gets a new token.
         confirmed(outcome?)
             .inspect_err(|fault| _ = self.is_retired.fetch_or(fault.kind == Kind::Denied, Relaxed))

@@ -5,6 +5,7 @@ use std::{
     cell::RefCell,
     collections::BTreeMap,
     fmt,
+    mem::DropGuard,
     sync::{Arc, OnceLock},
 };
 
@@ -143,14 +144,8 @@ pub fn install(keys: impl KeySource) -> Result<(), AlreadyInstalled> {
 
 /// Runs a closure with other keys on this thread. For tests.
 pub fn with_keys<R>(keys: impl KeySource, run: impl FnOnce() -> R) -> R {
-    struct Restore;
-    impl Drop for Restore {
-        fn drop(&mut self) {
-            drop(SCOPED.with_borrow_mut(Vec::pop));
-        }
-    }
     SCOPED.with_borrow_mut(|scoped| scoped.push(Arc::new(keys)));
-    let _restore = Restore;
+    let _restore = DropGuard::new((), |()| drop(SCOPED.with_borrow_mut(Vec::pop)));
     run()
 }
 

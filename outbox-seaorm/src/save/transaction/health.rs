@@ -4,9 +4,12 @@ use super::Notice;
 use crate::{save::wake::DueOutboxes, sql::undoes_transaction};
 use parking_lot::Mutex;
 use sea_orm::DbErr;
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering::SeqCst},
+use std::{
+    mem::DropGuard,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering::SeqCst},
+    },
 };
 
 /// The error message for each reason why a transaction is unusable, indexed by the reason's numeric code minus one.
@@ -223,21 +226,15 @@ impl Level {
     /// Runs a statement. Cancelling it makes the transaction unusable if it is an append. If it is another step of a save, or
     /// lies between a row and its events, only this level can't be committed. Other statements can run concurrently.
     pub(super) async fn uninterrupted<T>(&self, step: Step, work: impl Future<Output = T>) -> T {
-        struct CancelGuard<'a>(Option<&'a Level>, Step);
-        impl Drop for CancelGuard<'_> {
-            fn drop(&mut self) {
-                match (self.0, self.1) {
-                    (Some(level), Step::Append) => level.set_interrupted(),
-                    (Some(level), step) if step == Step::Save || level.open_writes.load(SeqCst) > 0 => {
-                        level.is_half_written.store(true, SeqCst);
-                    }
-                    _ => {}
-                }
+        let guard = DropGuard::new((), |()| {
+            if step == Step::Append {
+                self.set_interrupted();
+            } else if step == Step::Save || self.open_writes.load(SeqCst) > 0 {
+                self.is_half_written.store(true, SeqCst);
             }
-        }
-        let mut guard = CancelGuard(Some(self), step);
+        });
         let output = work.await;
-        guard.0 = None;
+        DropGuard::dismiss(guard);
         output
     }
 
