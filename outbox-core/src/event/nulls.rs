@@ -1,10 +1,7 @@
 //! Finds the values that `serde_json` silently writes as `null`: NaN, infinities and `Some(None)`.
 
 use serde::ser::{self, Serialize};
-use std::{
-    cell::Cell,
-    fmt::{self, Display},
-};
+use std::{cell::Cell, fmt::Display};
 
 /// Counts each `Some` in a value that is written as `null`, like `None`. Returns `None` if a floating-point number can't be
 /// written as JSON. `json` is the value's text.
@@ -14,20 +11,13 @@ pub(crate) fn count_null_somes(json: &str, value: &impl Serialize) -> Option<usi
     (!json.contains("null") || value.serialize(walker) != Err(WalkError::NotFinite)).then(|| count.get())
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a number is not finite")]
 enum WalkError {
     NotFinite,
     /// The value's own `Serialize` failed. `serde_json` reports this error too.
     Other,
 }
-
-impl Display for WalkError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a number is not finite")
-    }
-}
-
-impl std::error::Error for WalkError {}
 
 impl ser::Error for WalkError {
     fn custom<T: Display>(_: T) -> Self {

@@ -193,20 +193,9 @@ impl From<HandlerError> for anyhow::Error {
 
 /// A [`HandlerError`] as a standard error. The class is in its source, because the outermost error of a boxed
 /// `anyhow::Error` can't be downcast.
-#[derive(Debug)]
-struct WrappedError(ClassMarker);
-
-impl fmt::Display for WrappedError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(&self.0.0, f)
-    }
-}
-
-impl Error for WrappedError {
-    fn source(&self) -> Option<&(dyn Error + 'static)> {
-        Some(&self.0)
-    }
-}
+#[derive(Debug, thiserror::Error)]
+#[error("{}", self.0.0)]
+struct WrappedError(#[source] ClassMarker);
 
 /// The link in a chain of sources that holds a handler's classification. The stored message leaves it out.
 #[derive(Debug)]
