@@ -131,9 +131,7 @@ impl PipelinedSend<'_> {
         deliveries: &mut Vec<DeliveryFuture>,
     ) -> Result<(), KafkaError> {
         let state = self.sender.state.lock();
-        if !self.is_current(&state) {
-            return Err(KafkaError::Canceled);
-        }
+        self.is_current(&state).ok_or(KafkaError::Canceled)?;
         for message in messages {
             deliveries
                 .push(self.producer.send_result(record(message, partition)).map_err(|(error, _)| error)?);

@@ -69,7 +69,7 @@ fn canonical_name(name: &str) -> &str {
         "partitioner" | "auto.offset.reset" => Some(name),
         _ => None,
     };
-    of_topic(name.strip_prefix("topic.").unwrap_or(name)).unwrap_or(match name {
+    of_topic(name.trim_prefix("topic.")).unwrap_or(match name {
         "metadata.broker.list" => "bootstrap.servers",
         "queue.buffering.max.ms" => "linger.ms",
         "retries" => "message.send.max.retries",

@@ -51,7 +51,7 @@ impl FromStr for Secret {
             ))
         };
         let text = text.trim();
-        let encoded = text.strip_prefix(PREFIX).unwrap_or(text).trim_end_matches('=');
+        let encoded = text.trim_prefix(PREFIX).trim_end_matches('=');
         // The decoder's error would show a character of the secret.
         let key = BASE64_STANDARD_NO_PAD.decode(encoded).map_err(|_| invalid("isn't Base64"))?;
         if (24..=64).contains(&key.len()) {

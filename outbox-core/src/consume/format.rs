@@ -321,9 +321,7 @@ fn structured(body: &[u8], parts: &mut Parts) -> Result<String, FormatError> {
             }
         }
     }
-    if !parts.attributes.contains_key("type") {
-        return Err(invalid("`type` is missing"));
-    }
+    parts.attributes.contains_key("type").ok_or_else(|| invalid("`type` is missing"))?;
     json(data.unwrap_or_default().as_bytes())
 }
 

@@ -76,11 +76,11 @@ impl ser::Serializer for Walker<'_> {
     }
 
     fn serialize_f32(self, number: f32) -> WalkResult {
-        if number.is_finite() { Ok(()) } else { Err(WalkError::NotFinite) }
+        number.is_finite().ok_or(WalkError::NotFinite)
     }
 
     fn serialize_f64(self, number: f64) -> WalkResult {
-        if number.is_finite() { Ok(()) } else { Err(WalkError::NotFinite) }
+        number.is_finite().ok_or(WalkError::NotFinite)
     }
 
     fn serialize_none(self) -> WalkResult {

@@ -95,9 +95,7 @@ fn conversion_message<E: Display + 'static>(error: &E) -> String {
 
 /// Reads a payload as `P` and converts it to `E`.
 fn upcast<P: OutboxEvent, E: OutboxEvent + Upcast<P>>(version: u16, payload: &str) -> Result<E, DecodeError> {
-    if !E::reads(version) {
-        return Err(DecodeError::unsupported_version(E::NAME, version));
-    }
+    E::reads(version).ok_or_else(|| DecodeError::unsupported_version(E::NAME, version))?;
     let previous = P::decode(version, payload)?;
     E::upcast(previous).map_err(|reason| DecodeError::refused(E::NAME, version, &reason))
 }

@@ -201,9 +201,7 @@ pub(super) async fn catch_up<S: OutboxStore + ?Sized>(
     job.skips_repeats = !repeat;
     let mut step = Step::new(job, &control);
     step.max_events = request.max_events;
-    if !step.is_owed() {
-        return Err(not_owed(&control, &step.job));
-    }
+    step.is_owed().ok_or_else(|| not_owed(&control, &step.job))?;
     // Finish the handler's earlier catch-ups first. Without a long-running relay, nothing else would finish them.
     let id = step.job.handler.clone();
     for earlier in control.catch_ups.iter().filter(|earlier| earlier.handler == id && !dry_run) {

@@ -73,7 +73,7 @@ impl MaskValues {
         let error = words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ");
         let fixed: Vec<_> = cause.split(MASK).collect();
         self.0.resize_with(fixed.len() - 1, BTreeSet::new);
-        let mut rest = error.strip_prefix(fixed[0]).unwrap_or(&error);
+        let mut rest = error.trim_prefix(fixed[0]);
         for (index, (values, text)) in self.0.iter_mut().zip(&fixed[1..]).enumerate() {
             let found = if index + 2 == fixed.len() { rest.rsplit_once(text) } else { rest.split_once(text) };
             let value;

@@ -153,11 +153,7 @@ impl<'a> PendingCall<'a> {
 
     /// Starts to renew the leases, unless one has ended, the relay stops, or an earlier mark of the run was lost.
     fn begin_rows(&mut self) -> Result<(), NotCalled> {
-        if self.rows.iter_mut().all(|row| row.begin(self.shared)) {
-            Ok(())
-        } else {
-            Err(NotCalled::Abandoned)
-        }
+        self.rows.iter_mut().all(|row| row.begin(self.shared)).ok_or(NotCalled::Abandoned)
     }
 
     /// Waits until the handler has fewer calls than its `max_running`. The call counts until the permit is dropped.

@@ -106,11 +106,7 @@ impl Setting {
 }
 
 pub(super) fn check_batch_size(size: usize) -> Result<(), String> {
-    if (1..=1_000).contains(&size) {
-        Ok(())
-    } else {
-        Err(format!("a batch has 1 to 1000 events, not {size}"))
-    }
+    (1..=1_000).contains(&size).ok_or_else(|| format!("a batch has 1 to 1000 events, not {size}"))
 }
 
 /// Creates the error for an unknown handler id, suggesting the most similar id.

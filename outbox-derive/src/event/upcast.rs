@@ -39,9 +39,7 @@ const STEPS_EXPECTED: &str =
 /// Parses a list such as `(1 = from_v1, 2 = from_v2)`, which maps old event versions to their conversion functions.
 pub(super) fn parse_steps(cx: &Ctxt, setting: &Setting<'_>) -> Result<Vec<Step>> {
     let input = setting.rest();
-    if !input.peek(token::Paren) {
-        return Err(setting.error(STEPS_EXPECTED));
-    }
+    input.peek(token::Paren).ok_or_else(|| setting.error(STEPS_EXPECTED))?;
     let content;
     parenthesized!(content in input);
     // Consumes all of it, so that the rest isn't reported after a mistake.

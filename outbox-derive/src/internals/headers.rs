@@ -37,9 +37,7 @@ impl Parse for ColumnHeader {
 impl ColumnHeaders {
     pub(crate) fn parse(setting: &Setting<'_>) -> Result<Self> {
         let malformed = || setting.error(format_args!("invalid `headers`; {EXAMPLE}"));
-        if !setting.rest().peek(token::Paren) {
-            return Err(malformed());
-        }
+        setting.rest().peek(token::Paren).ok_or_else(malformed)?;
         let list;
         parenthesized!(list in setting.rest());
         // Parsed apart from the attribute, so that syn doesn't also report the tokens after a mistake.

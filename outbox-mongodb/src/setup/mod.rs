@@ -143,9 +143,7 @@ pub(crate) async fn is_migrated(db: &Db) -> Result<bool> {
 
 pub(crate) async fn check(db: &Db) -> Result<()> {
     check_server(db).await?;
-    if !has_format(db).await? {
-        return Err(not_migrated(db));
-    }
+    has_format(db).await?.ok_or_else(|| not_migrated(db))?;
     missing_index(db).await?.map_or(Ok(()), |index| {
         Err(setup_error(format!(
             "the index {index} is missing; call `MongoStore::migrate`, or run `outbox migrate up`"

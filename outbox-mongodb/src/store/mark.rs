@@ -84,11 +84,8 @@ async fn write_successes(db: &Db, table: Table, marks: &[Mark], now: Time) -> Re
                     .await?
             };
         }
-        if written == marks.len() as u64 {
-            Ok(())
-        } else {
-            Err(StoreError::new(StoreErrorKind::Conflict, "a lease is lost"))
-        }
+        (written == marks.len() as u64)
+            .ok_or_else(|| StoreError::new(StoreErrorKind::Conflict, "a lease is lost"))
     };
     match db.try_transaction(write).await {
         Err(error) if error.kind() == StoreErrorKind::Conflict => Ok(false),

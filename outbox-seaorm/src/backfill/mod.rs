@@ -279,9 +279,7 @@ pub(crate) fn check_all(
     for backfill in backfills {
         backfill.check(backend)?;
         let Source { name, table, tables: own, .. } = &*backfill.source;
-        if !names.insert(name) {
-            return Err(format!("two backfills have the name {name:?}; rename one"));
-        }
+        names.insert(name).ok_or_else(|| format!("two backfills have the name {name:?}; rename one"))?;
         if !own.outbox_name().may_be(&tables.outbox_name()) {
             return Err(format!(
                 "the backfill {name:?} reads {table}, whose events are stored in {}, but these options have {}; add it to the options with its tables",

@@ -174,11 +174,7 @@ fn payload(cx: &Context, row: &ListedRow) -> Html {
 
 /// Truncates a payload for display. Also returns whether anything was cut off.
 fn truncate(payload: &str) -> (&str, bool) {
-    if payload.len() <= MAX_PAYLOAD_BYTES {
-        (payload, false)
-    } else {
-        (&payload[..payload.floor_char_boundary(MAX_PAYLOAD_BYTES)], true)
-    }
+    (&payload[..payload.floor_char_boundary(MAX_PAYLOAD_BYTES)], payload.len() > MAX_PAYLOAD_BYTES)
 }
 
 fn facts(row: &ListedRow, relatives: &[ListedRow]) -> Html {

@@ -83,7 +83,7 @@ fn parts(queue: &str) -> Option<(Option<&str>, &str)> {
         ["arn", _, "sqs", _, account, name] => (Some(account), name),
         _ => return None,
     };
-    let stem = name.strip_suffix(".fifo").unwrap_or(name);
+    let stem = name.trim_suffix(".fifo");
     let is_valid = !stem.is_empty()
         && name.len() <= 80
         && stem.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte));
