@@ -6,7 +6,7 @@ use crate::store::{
     BackfillRun, Control, HandlerSets, LiveRelay, Pause, PauseEntry,
     delivery::{event_type_of, split_queue_name},
 };
-use chrono::{DateTime, TimeDelta, Utc};
+use chrono::{DateTime, Utc};
 use std::{collections::BTreeMap, time::Duration};
 
 /// The state of an outbox at one moment.
@@ -130,11 +130,6 @@ impl Signals {
     /// Returns the time from `since` to the snapshot, by the database's clock; zero for `None`.
     pub fn age(&self, since: Option<DateTime<Utc>>) -> Duration {
         since.and_then(|since| (self.at - since).to_std().ok()).unwrap_or_default()
-    }
-
-    /// Handlers that have failed for a minute or longer. Shorter failures are ordinary, and need no attention.
-    pub fn lasting_failures(&self) -> impl Iterator<Item = &HandlerFailures> {
-        self.failures.iter().filter(|failures| self.at - failures.since >= TimeDelta::minutes(1))
     }
 
     /// Sums a count over all events: `signals.total(|event| event.ready)`.

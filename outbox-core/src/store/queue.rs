@@ -220,11 +220,6 @@ impl<'a> Selection<'a> {
         }
     }
 
-    /// The request of the claim.
-    pub fn request(&self) -> &ClaimRequest<'a> {
-        self.request
-    }
-
     /// Selects the rows to claim. `rows` is sorted by id, and contains the rows of [`Queue::replay_runs`] that could be locked, and the
     /// first `rows_per_key` + 1 rows of each ordering key in `keys`. A key without rows is recorded as blocked by a dead letter.
     pub fn choose(
