@@ -157,16 +157,11 @@ pub fn apply(row: &mut OutboxRow, transition: &Transition, now: DateTime<Utc>) -
             row.attempts = row.attempts.saturating_sub(1);
             &[]
         }
-        Transition::Retry { delay, outcome } => {
+        later @ (Transition::Retry { delay, outcome } | Transition::Wait { delay, outcome }) => {
             row.status = Status::Pending;
-            row.available_at = after(now, *delay);
-            row.turn_at = row.available_at;
-            row.crashes = 0;
-            store_outcome(row, outcome, now)
-        }
-        Transition::Wait { delay, outcome } => {
-            row.status = Status::Pending;
-            row.attempts = row.attempts.saturating_sub(1);
+            if matches!(later, Transition::Wait { .. }) {
+                row.attempts = row.attempts.saturating_sub(1);
+            }
             row.available_at = after(now, *delay);
             row.turn_at = row.available_at;
             row.crashes = 0;

@@ -336,12 +336,7 @@ pub(in crate::store) async fn rows_with_contents(
     ids: &[i64],
 ) -> Result<Vec<ListedRow>, StoreError> {
     let only = Params::default().with("ids", store.dialect.ids(ids.iter().copied()));
-    let params = Params::default()
-        .with("contents", Param::Sql(CONTENTS))
-        .with("index", Section::All.index())
-        .with("conditions", Param::All(vec![("o.id {ids}", only)]))
-        .with("order", Param::Sql(order(false, false)))
-        .with("limit", i64::from(i32::MAX));
+    let params = all_where(CONTENTS, "o.id {ids}", only);
     let listed = |row: &QueryResult| {
         let mut row = read(&RowReader::of(row)?, true)?;
         store.names.table.listed(&mut row);
@@ -358,13 +353,17 @@ pub(in crate::store) async fn rows_with_contents(
 
 /// Builds the query for all rows of these messages, with their headers.
 pub(super) fn of_messages(store: &SeaOrmStore, messages: &Params) -> Statement {
-    let params = Params::default()
-        .with("contents", Param::Sql(HEADERS))
+    store.statement(LIST, &all_where(HEADERS, "o.message_id IN (:messages)", messages.clone()))
+}
+
+/// Returns the parameters of [`LIST`] for all rows that meet a condition, oldest first.
+pub(super) fn all_where(contents: &'static str, condition: &'static str, params: Params) -> Params {
+    Params::default()
+        .with("contents", Param::Sql(contents))
         .with("index", Section::All.index())
-        .with("conditions", Param::All(vec![("o.message_id IN (:messages)", messages.clone())]))
+        .with("conditions", Param::All(vec![(condition, params)]))
         .with("order", Param::Sql(order(false, false)))
-        .with("limit", i64::from(i32::MAX));
-    store.statement(LIST, &params)
+        .with("limit", i64::from(i32::MAX))
 }
 
 async fn attempts(store: &SeaOrmStore, id: RowId) -> Result<Vec<ListedAttempt>, DbErr> {

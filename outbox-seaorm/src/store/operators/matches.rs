@@ -2,7 +2,7 @@
 
 use super::{
     filter::of_filter,
-    list::{LIST, Section, cheapest_sections, conditions, order, page_of, read},
+    list::{LIST, Section, all_where, cheapest_sections, conditions, order, page_of, read},
 };
 use crate::{
     sql::template::{Param, Params},
@@ -55,12 +55,7 @@ pub(super) async fn list_among(
     let among = Params::default()
         .with("ids", store.dialect.ids(ids.into_iter().map(|id| id.0)))
         .with("filter", Param::All(filter));
-    let params = Params::default()
-        .with("contents", Param::Sql(""))
-        .with("index", Section::All.index())
-        .with("conditions", Param::All(vec![(AMONG, among)]))
-        .with("order", Param::Sql(order(false, false)))
-        .with("limit", i64::from(i32::MAX));
+    let params = all_where("", AMONG, among);
 
     let mut found = Vec::new();
     for row in store.search(LIST, &params).await.map_err(failed)? {
