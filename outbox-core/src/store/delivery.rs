@@ -11,9 +11,9 @@ use super::{Claimed, Mark};
 use crate::{
     event::EventName,
     raise::Envelope,
-    row::{RowId, Transition},
+    row::{LeaseToken, RowId, Transition},
 };
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// One of the two tables that relays claim from.
@@ -112,6 +112,15 @@ pub struct MarkedRow {
     pub key: Option<String>,
     /// Whether the row still has the lease token under which the relay handled it.
     pub is_leased: bool,
+}
+
+/// Groups marks by their claim, and keeps the order within each one.
+pub fn by_token<'a>(marks: impl IntoIterator<Item = &'a Mark>) -> BTreeMap<LeaseToken, Vec<&'a Mark>> {
+    let mut claims: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for mark in marks {
+        claims.entry(mark.token).or_default().push(mark);
+    }
+    claims
 }
 
 /// Returns the marks of one claim that a store may write, and the number of discarded ones. `marks` must be sorted by

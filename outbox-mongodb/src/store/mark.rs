@@ -10,8 +10,8 @@ use mongodb::bson::doc;
 use outbox_core::{
     OutboxRow, RowId, StoreError, StoreErrorKind,
     spi::{
-        LeaseToken, Mark, MarkReport, MarksHeldUp, Transition,
-        delivery::{MarkedRow, Table, writable_marks},
+        Mark, MarkReport, MarksHeldUp, Transition,
+        delivery::{MarkedRow, Table, by_token, writable_marks},
         store_rules::{
             HistoryEntry, apply, is_deleted_by, new_delivery, owed_deliveries, resolve_if_earlier,
             set_uncertain,
@@ -41,14 +41,6 @@ pub(super) async fn mark(db: &Db, marks: &[Mark], now: Time) -> Result<MarkRepor
     }
     Err(StoreError::new(StoreErrorKind::Conflict, "cannot mark all rows")
         .with_source(MarksHeldUp { rows: held_up, lost }))
-}
-
-fn by_token<'a>(marks: impl IntoIterator<Item = &'a Mark>) -> BTreeMap<LeaseToken, Vec<&'a Mark>> {
-    let mut claims: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for mark in marks {
-        claims.entry(mark.token).or_default().push(mark);
-    }
-    claims
 }
 
 /// Writes marks without reading the rows: the fast path for when all rows succeeded and no lease was lost. Returns

@@ -2,26 +2,21 @@
 
 use super::MemoryStore;
 use crate::{
-    row::{LeaseToken, OutboxRow, Transition},
+    row::{OutboxRow, Transition},
     store::{
         Mark, MarkReport,
-        delivery::{MarkedRow, Table, writable_marks},
+        delivery::{MarkedRow, Table, by_token, writable_marks},
     },
     store_rules::{apply, is_deleted_by, owed_deliveries},
 };
 use chrono::{DateTime, Utc};
-use std::collections::BTreeMap;
 
 impl MemoryStore {
     pub(super) fn write_marks(&self, table: Table, marks: &[Mark], now: DateTime<Utc>) -> MarkReport {
-        let mut claims: BTreeMap<LeaseToken, Vec<&Mark>> = BTreeMap::new();
-        for mark in marks {
-            claims.entry(mark.token).or_default().push(mark);
-        }
         let queues = self.lock().queues.clone();
         let mut tables = self.table(table);
         let mut lost = 0;
-        for (token, marks) in claims {
+        for (token, marks) in by_token(marks) {
             let state = |row: &OutboxRow| MarkedRow {
                 key: row.envelope.ordering_key.clone(),
                 is_leased: row.lease.as_ref().is_some_and(|lease| lease.token == token),

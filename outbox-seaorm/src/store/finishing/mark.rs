@@ -24,8 +24,8 @@ use outbox_core::{
     RowId, Status, StoreError, StoreErrorKind,
     operate::{HandlerState, Progress},
     spi::{
-        FailedAttempt, LeaseToken, MAX_ERROR_CHARS, Mark, MarkReport, MarksHeldUp, TOO_LATE, Transition,
-        delivery::{MarkedRow, Table, writable_marks},
+        FailedAttempt, MAX_ERROR_CHARS, Mark, MarkReport, MarksHeldUp, TOO_LATE, Transition,
+        delivery::{MarkedRow, Table, by_token, writable_marks},
     },
 };
 use sea_orm::{ConnectionTrait, DbErr};
@@ -185,12 +185,7 @@ fn params_of(store: &SeaOrmStore, marks: &[&Mark]) -> Params {
 /// Writes `marks`, which must be sorted by row id, and removes them from `remaining`. All transactions lock rows in
 /// that order, which avoids deadlocks.
 async fn mark_all(store: &SeaOrmStore, marks: &[Mark], remaining: &mut RemainingMarks) -> Result<(), DbErr> {
-    let mut claims: BTreeMap<LeaseToken, Vec<&Mark>> = BTreeMap::new();
-    for mark in marks {
-        claims.entry(mark.token).or_default().push(mark);
-    }
-
-    for marks in claims.into_values() {
+    for marks in by_token(marks).into_values() {
         let is_uncalled = |mark: &&Mark| matches!(mark.transition, Transition::Release | Transition::TooLate);
         let (uncalled, mut results): (Vec<_>, Vec<_>) = marks.into_iter().partition(is_uncalled);
 
