@@ -155,12 +155,6 @@ impl Envelope {
         EventName::stored(self.event_type.clone(), self.event_version)
     }
 
-    /// Returns the [lane](crate::event::lane), a hash bucket, of the ordering key.
-    #[doc(hidden)]
-    pub fn lane(&self) -> Option<u8> {
-        self.ordering_key.as_deref().map(crate::event::lane)
-    }
-
     /// How long after its due time the event expires, if it does.
     pub fn give_up_after(&self) -> Option<Duration> {
         self.give_up_after

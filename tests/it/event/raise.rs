@@ -96,7 +96,8 @@ fn events_are_ordered_by_aggregate_by_default() {
     assert_eq!(CustomerMoved { customer_id: 7 }.ordering_key().as_deref(), Some("customer_id=7"));
     assert_eq!(OrderNumbered { number: 7 }.ordering_key(), None);
     let numbered = Envelope::new(&OrderNumbered { number: 7 }).unwrap().with_aggregate("order", "42");
-    assert_eq!((numbered.ordering_key.as_deref(), numbered.lane()), (Some("order/42"), Some(103)));
+    let key = numbered.ordering_key.as_deref();
+    assert_eq!((key, key.map(outbox_core::spi::lane)), (Some("order/42"), Some(103)));
 }
 
 #[test]
