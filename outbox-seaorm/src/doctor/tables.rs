@@ -4,11 +4,10 @@ use super::{CheckResult, Diagnosis, Finding, SqlDoctorContext, server::pragma};
 use crate::{
     migration::{expected, migration_states},
     sql::{
-        ago,
         doctor::{BackendSql, MySql, Postgres, Sqlite},
         template::Params,
     },
-    store::operators::aggregate_index,
+    store::{convert::count, operators::aggregate_index},
 };
 use chrono::{DateTime, Utc};
 use outbox_core::{
@@ -17,9 +16,10 @@ use outbox_core::{
         code,
         doctor::{no_aggregate_index, purge_behind, time},
         prose, shell,
+        store_rules::before,
     },
 };
-use sea_orm::{ConnectionTrait, QueryResult};
+use sea_orm::ConnectionTrait;
 use std::time::Duration;
 
 /// The limit at which the doctor stops counting old rows that a purge should have deleted.
@@ -212,7 +212,7 @@ async fn offer_aggregate_index(cx: &SqlDoctorContext<'_>) -> CheckResult {
          WHERE aggregate_id IS NOT NULL LIMIT 1";
     let store = cx.store;
     let estimate = store.statement(store.dialect.doctor.outbox_rows, &store.catalogue_params("outbox"));
-    let rows = store.db.query_one_raw(estimate).await?.map_or(Ok(0), |row| bytes(&row, "n"))?;
+    let rows = store.db.query_one_raw(estimate).await?.map_or(Ok(0), |row| count(&row, "n"))?;
     if rows < cx.options.large_table
         || aggregate_index::exists(store).await?
         || store.search(WITH_AGGREGATE, &Params::default()).await?.is_empty()
@@ -261,7 +261,7 @@ async fn purges(cx: &SqlDoctorContext<'_>) -> CheckResult {
                  ORDER BY finished_at
                  LIMIT :limit) AS old";
     let day = Duration::from_hours(24);
-    let before = ago(cx.at, cx.options.retention.saturating_add(day));
+    let before = before(cx.at, cx.options.retention.saturating_add(day));
     let params = Params::default().with("before", cx.store.dialect.time(before)).with("limit", MAX_COUNTED);
     let Some(row) = cx.store.search(sql, &params).await?.pop() else { return Ok(Vec::new()) };
     let n: i64 = row.try_get("", "n")?;
@@ -275,8 +275,8 @@ async fn versions(cx: &SqlDoctorContext<'_>, sql: &Postgres) -> CheckResult {
         let statement = cx.store.statement(sql.versions, &cx.store.catalogue_params(name));
         let Some(row) = cx.store.db.query_one_raw(statement).await? else { continue };
         let cleaned: Option<DateTime<Utc>> = row.try_get("", "cleaned")?;
-        let live = bytes(&row, "live")?;
-        let dead = bytes(&row, "dead")?;
+        let live = count(&row, "live")?;
+        let dead = count(&row, "dead")?;
         if dead > cx.options.dead_versions && dead > live {
             let table = cx.store.names.qualified(name);
             findings.push(Finding::warning(
@@ -300,8 +300,8 @@ async fn index_size(cx: &SqlDoctorContext<'_>, sql: &Postgres) -> CheckResult {
         let params = Params::default().with("index", index.as_str());
         let statement = cx.store.statement(sql.index_size, &params);
         let Some(row) = cx.store.db.query_one_raw(statement).await? else { continue };
-        let size = bytes(&row, "bytes")?;
-        let rows = bytes(&row, "n")?;
+        let size = count(&row, "bytes")?;
+        let rows = count(&row, "n")?;
         if size > cx.options.bytes && size > rows.saturating_mul(MAX_BYTES_PER_ROW) {
             findings.push(Finding::warning(
                 "index-grown",
@@ -320,7 +320,7 @@ async fn free_in_tables(cx: &SqlDoctorContext<'_>, sql: &MySql) -> CheckResult {
         let statement = cx.store.statement(sql.free, &cx.store.catalogue_params(name));
         let Some(row) = cx.store.db.query_one_raw(statement).await? else { continue };
         let table = cx.store.names.qualified(name);
-        let space = (bytes(&row, "used")?, bytes(&row, "free")?);
+        let space = (count(&row, "used")?, count(&row, "free")?);
         findings.extend(unused(cx, &format!("table {table}"), space, format!("{}{table}", sql.shrink)));
     }
     Ok(findings)
@@ -347,8 +347,4 @@ fn unused(cx: &SqlDoctorContext<'_>, what: &str, (used, free): (u64, u64), fix: 
             fix,
         )
     })
-}
-
-fn bytes(row: &QueryResult, column: &str) -> Result<u64, sea_orm::DbErr> {
-    Ok(u64::try_from(row.try_get::<i64>("", column)?).unwrap_or(0))
 }

@@ -42,7 +42,7 @@ pub(crate) use postgres::count_in_one_request;
 pub(crate) use session::own_session;
 
 use crate::sql::template::{Param, Params};
-use chrono::{DateTime, SecondsFormat, TimeDelta, Utc};
+use chrono::{DateTime, SecondsFormat, Utc};
 use doctor::Doctor;
 use limits::LimitsSql;
 use outbox_core::DueTime;
@@ -223,11 +223,6 @@ pub(crate) const NEWEST: &str = "WHERE message_id = :message_id ORDER BY replay 
 
 /// Caps ages at 1,000 years: MySQL rejects dates before the year 1000.
 pub(crate) const LONGEST_AGE: Duration = Duration::from_hours(24 * 365 * 1_000);
-
-/// Returns the time `age` before `at`, at most [`LONGEST_AGE`].
-pub(crate) fn ago(at: DateTime<Utc>, age: Duration) -> DateTime<Utc> {
-    at - TimeDelta::from_std(age.min(LONGEST_AGE)).unwrap_or_default()
-}
 
 impl Dialect {
     /// The dialect of a backend.

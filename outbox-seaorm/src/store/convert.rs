@@ -92,7 +92,7 @@ pub(crate) fn outbox_row(row: &QueryResult) -> Result<OutboxRow, StoreError> {
 }
 
 /// Reads a claimed row.
-pub(crate) fn claimed_row(row: &QueryResult) -> Result<ClaimedRow, StoreError> {
+fn claimed_row(row: &QueryResult) -> Result<ClaimedRow, StoreError> {
     let reader = RowReader::of(row)?;
     let progress = reader.at(const { column_index("handler_progress") })?;
     let time_left: Option<f64> = reader.at(const { column_index("time_left") })?;
@@ -120,20 +120,23 @@ pub(crate) fn receivers(row: &QueryResult) -> Option<ReceiverIds> {
     ReceiverIds::of_json(&row.try_get::<Option<String>>("", "headers").ok()??)
 }
 
-/// Adds a parsed row to `claimed`, or lists it as unreadable if `read` is an error.
-pub(crate) fn add_claimed(
-    claimed: &mut Claimed,
-    row: &QueryResult,
-    read: Result<ClaimedRow, StoreError>,
-) -> Result<(), StoreError> {
-    if claimed.relays_version.is_none() {
-        claimed.relays_version = RowReader::of(row)?.get("relays_version")?;
-    }
-    match read {
-        Ok(row) => claimed.rows.push(row),
-        Err(error) => claimed.unreadable.push(unreadable_row(row, &error)?),
+/// Parses rows and adds them to `claimed`. One that can't be parsed is listed as unreadable.
+pub(crate) fn add_claimed(claimed: &mut Claimed, rows: &[QueryResult]) -> Result<(), StoreError> {
+    for row in rows {
+        if claimed.relays_version.is_none() {
+            claimed.relays_version = RowReader::of(row)?.get("relays_version")?;
+        }
+        match claimed_row(row) {
+            Ok(row) => claimed.rows.push(row),
+            Err(error) => claimed.unreadable.push(unreadable_row(row, &error)?),
+        }
     }
     Ok(())
+}
+
+/// Reads a column with a count or a size.
+pub(crate) fn count(row: &QueryResult, column: &str) -> Result<u64, DbErr> {
+    Ok(u64::try_from(row.try_get::<i64>("", column)?).unwrap_or(0))
 }
 
 /// Describes a claimed row that can't be read.

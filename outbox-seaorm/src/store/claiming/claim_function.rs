@@ -5,7 +5,7 @@ use crate::{
     sql::{Fault, fault, template::Param},
     store::{
         SeaOrmStore,
-        convert::{add_claimed, claimed_row, store_error},
+        convert::{add_claimed, store_error},
         id_order,
     },
 };
@@ -75,9 +75,7 @@ pub(in crate::store) async fn claim(
     }
 
     rows.sort_by_cached_key(|row| row.try_get_by_index::<i64>(0).ok());
-    for row in &rows {
-        add_claimed(&mut claimed, row, claimed_row(row))?;
-    }
+    add_claimed(&mut claimed, &rows)?;
     Ok(FunctionOutcome::Claimed(claimed))
 }
 

@@ -36,11 +36,7 @@ use crate::{
         is_lock_conflict,
         template::{Param, Params},
     },
-    store::{
-        SeaOrmStore,
-        convert::{add_claimed, claimed_row},
-        id_order,
-    },
+    store::{SeaOrmStore, convert::add_claimed, id_order},
 };
 use outbox_core::{
     RowId, StoreError,
@@ -328,9 +324,7 @@ async fn claim_keys(
     let ids = selection.claimed.iter().map(|id| id.0).collect();
     let mut found = claim_locked(&tx, store, request, ids).await.map_err(failed)?;
     found.sort_by_key(|row| row.try_get_by_index::<i64>(0).ok());
-    for row in &found {
-        add_claimed(&mut claimed, row, claimed_row(row))?;
-    }
+    add_claimed(&mut claimed, &found)?;
 
     // Step 6: pass the turns.
     let taken: BTreeSet<_> = selection.claimed.iter().collect();

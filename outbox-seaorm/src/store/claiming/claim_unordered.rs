@@ -5,7 +5,7 @@ use crate::{
     sql::template::{Param, Params},
     store::{
         SeaOrmStore,
-        convert::{add_claimed, claimed_row, store_error, turn_at},
+        convert::{add_claimed, store_error, turn_at},
     },
 };
 use chrono::{DateTime, Utc};
@@ -60,9 +60,7 @@ pub(in crate::store) async fn claim(
     sort_by_turn(&mut rows);
     let mut claimed =
         Claimed { oldest: rows.first().and_then(|row| turn_at(row).ok()), ..Claimed::default() };
-    for row in &rows {
-        add_claimed(&mut claimed, row, claimed_row(row))?;
-    }
+    add_claimed(&mut claimed, &rows)?;
     Ok(claimed)
 }
 

@@ -9,7 +9,7 @@ use crate::{
     sql::template::Param,
     store::{
         SeaOrmStore,
-        convert::{add_claimed, claimed_row, store_error},
+        convert::{add_claimed, store_error},
         history::record,
     },
 };
@@ -94,9 +94,7 @@ pub(in crate::store) async fn recover(
     record_crashes(&tx, store, &selection, &mut claimed).await?;
     let mut rows = claim_locked(&tx, store, request, ids).await.map_err(failed)?;
     sort_by_turn(&mut rows);
-    for row in &rows {
-        add_claimed(&mut claimed, row, claimed_row(row))?;
-    }
+    add_claimed(&mut claimed, &rows)?;
     tx.commit().await.map_err(failed)?;
     Ok(claimed)
 }

@@ -1,17 +1,14 @@
 //! Translates the filter of a listing into SQL conditions on the row `o`.
 
 use crate::{
-    sql::{
-        ago,
-        template::{Param, Params},
-    },
+    sql::template::{Param, Params},
     store::SeaOrmStore,
 };
 use chrono::{DateTime, Utc};
 use outbox_core::{
     EventName,
     operate::{HeaderFilter, ListFilter, StateFilter, WaitsFor},
-    spi::{Ended, ErrorFilter, ErrorScope, delivery::Table},
+    spi::{Ended, ErrorFilter, ErrorScope, delivery::Table, store_rules::before},
 };
 use sea_orm::Value;
 use std::collections::BTreeMap;
@@ -98,7 +95,7 @@ pub(super) fn of_filter(store: &SeaOrmStore, filter: &ListFilter, at: DateTime<U
     if let Some(id) = filter.message_id {
         all.push(("o.message_id = :v", none().with("v", id.as_uuid())));
     }
-    let ago = |age| store.dialect.time(ago(at, age));
+    let ago = |age| store.dialect.time(before(at, age));
     for (condition, age) in [
         ("o.created_at < :v", filter.older_than),
         ("o.created_at > :v", filter.newer_than),

@@ -8,7 +8,7 @@ use crate::{
         claiming::blocked::{self, KeyScan},
         clock::clock,
         control::tables,
-        convert::{event_name, store_error},
+        convert::{count, event_name, store_error},
     },
 };
 use chrono::{DateTime, TimeDelta, Utc};
@@ -323,8 +323,4 @@ fn event_of(row: &QueryResult) -> Result<(String, u16), DbErr> {
     let name: String = row.try_get("", "event_type")?;
     let version: i32 = row.try_get("", "event_version")?;
     Ok((name, u16::try_from(version).unwrap_or(u16::MAX)))
-}
-
-fn count(row: &QueryResult, column: &str) -> Result<u64, DbErr> {
-    Ok(u64::try_from(row.try_get::<i64>("", column)?).unwrap_or(0))
 }
