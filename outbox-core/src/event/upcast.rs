@@ -72,13 +72,11 @@ pub enum PayloadReader {
 
 impl PayloadReader {
     /// Returns the reader for a version that is deserialised directly as `E`.
-    #[allow(clippy::unnecessary_wraps, reason = "shorter in every expansion")]
     pub fn itself<E: 'static>() -> Option<Self> {
         Some(Self::Type(TypeId::of::<E>()))
     }
 
     /// Returns the reader for a version that the `upcast_json` functions of `E` convert.
-    #[allow(clippy::unnecessary_wraps, reason = "shorter in every expansion")]
     pub fn functions<E: 'static>() -> Option<Self> {
         Some(Self::Functions(TypeId::of::<E>()))
     }

@@ -39,7 +39,6 @@ pub(crate) struct RegisteredHandler {
     pub(crate) independent: bool,
     pub(crate) programs: BTreeSet<String>,
     /// The names of the service and the relay that registered the handler last.
-    #[allow(clippy::struct_field_names)] // It is the stored name, and that of the JSON output.
     pub(crate) registered_by: String,
     /// When a relay or a command last needed the handler's own queue of event copies. The idle timeout starts then.
     pub(crate) needed_at: Option<DateTime<Utc>>,
