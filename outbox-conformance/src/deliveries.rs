@@ -20,7 +20,7 @@ use outbox_core::{
     },
     testing::Inspect,
 };
-use std::{collections::BTreeSet, time::Duration};
+use std::{assert_matches, collections::BTreeSet, time::Duration};
 
 pub(super) const MAIL: &str = "mail.confirm";
 pub(super) const SMS: &str = "sms.send";
@@ -226,7 +226,7 @@ pub async fn each_handler_has_its_own_order_and_dead_letters(subject: &impl Subj
     let signals = store.signals().at(2).await.unwrap();
     assert_eq!((signals.total(EventSignals::dead_letters), signals.total(EventSignals::unfinished)), (2, 4));
     assert_eq!(signals.handlers.iter().map(HandlerSignals::dead_letters).collect::<Vec<_>>(), [1, 1]);
-    assert!(matches!(store.process_again(mail, "ann", None).await, Err(OperateError::State { .. })));
+    assert_matches!(store.process_again(mail, "ann", None).await, Err(OperateError::State { .. }));
 
     let replay = store.replay(mail, "ann", None).await.unwrap();
     let shown = store.show(mail, false).await.unwrap();
@@ -241,7 +241,7 @@ pub async fn each_handler_has_its_own_order_and_dead_letters(subject: &impl Subj
     store.skip(sms, "ann", None).at(5).await.unwrap();
     assert_eq!(orders(&claim_queue(subject, SMS, 6).await.1), [2, 3]);
     let refused = store.skip(sms, "ann", None).at(7).await;
-    assert!(matches!(refused, Err(OperateError::State { id, .. }) if id == sms), "{refused:?}");
+    assert_matches!(refused, Err(OperateError::State { id, .. }) if id == sms);
     let purge = Purge { target: PurgeTarget::Resolved, older_than: Duration::ZERO, limit: 9 };
     assert_eq!(store.purge(&purge).at(9).await.unwrap().rows, 2);
 }
@@ -283,7 +283,7 @@ pub async fn operators_see_and_page_through_both_tables(subject: &impl Subject) 
         listed(&filter, false, 99).await.into_iter().map(|row| row.handler.unwrap()).collect();
     assert_eq!(handlers, [SMS, SMS]);
     let missing = subject.store().show(RowId(-9_999_999), false).await;
-    assert!(matches!(missing, Err(OperateError::NotFound(RowId(-9_999_999)))), "{missing:?}");
+    assert_matches!(missing, Err(OperateError::NotFound(RowId(-9_999_999))));
 }
 
 pub async fn a_delivery_of_a_crashed_relay_is_recovered(subject: &impl Subject) {

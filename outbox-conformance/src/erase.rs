@@ -17,7 +17,7 @@ use outbox_core::{
     spi::{EffectChange, Transition},
     testing::Inspect,
 };
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 /// Erases, and returns the number of deleted events and the rows that stay.
 async fn erase(subject: &impl Subject, request: &Erase<'_>) -> (u64, Vec<(RowId, KeptReason)>) {
@@ -121,12 +121,9 @@ pub async fn an_erasure_by_a_header_stays_within_one_tenant(subject: &impl Subje
     let store = subject.store();
     let all = Erase::by_header("customer", "7");
     let refused = store.erase(&all).await.unwrap_err();
-    assert!(
-        matches!(&refused, OperateError::Ambiguous { values, .. } if *values == ["acme", "zeta"]),
-        "{refused}"
-    );
+    assert_matches!(&refused, OperateError::Ambiguous { values, .. } if *values == ["acme", "zeta"]);
     let unset = store.erase(&Erase::by_header("customer", "")).await;
-    assert!(matches!(unset, Err(OperateError::Selection { .. })), "{unset:?}");
+    assert_matches!(unset, Err(OperateError::Selection { .. }));
 
     let mut acme = all.with_header("tenant", "acme");
     assert_eq!(erase(subject, &acme).await, (1, vec![(ids[2], KeptReason::WithoutHeader)]));
@@ -164,7 +161,7 @@ pub async fn an_erasure_refuses_a_second_tenant_that_appears_while_it_waits(subj
         mark(subject, token, &rows, &Transition::Deleted, at(0)).await;
     };
     let (refused, ()) = tokio::join!(subject.store().erase(&request).at(0), relay);
-    assert!(matches!(refused, Err(OperateError::Ambiguous { .. })), "{refused:?}");
+    assert_matches!(refused, Err(OperateError::Ambiguous { .. }));
     assert_eq!(subject.rows().await.len(), 1);
 }
 

@@ -8,7 +8,7 @@ use outbox_core::{
     operate::{HandlerState, OperateError, OperatorAction, Progress},
     spi::{AttemptOutcome, FailedAttempt, RowState, SKIPPED, Transition},
 };
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 fn refused() -> Transition {
     let progress: Progress =
@@ -96,9 +96,7 @@ pub async fn a_replay_that_is_dispatched_resolves_the_whole_chain(subject: &impl
         finish(subject, &last, second + 2).await;
         assert_eq!(subject.row_by_id(id).await.resolved_at, at(second + 2));
         let state = state_of(subject, again).await;
-        assert!(
-            matches!(state, Err(OperateError::State { status: Status::Dead, problem, .. }) if problem.contains("resolved"))
-        );
+        assert_matches!(state, Err(OperateError::State { status: Status::Dead, problem, .. }) if problem.contains("resolved"));
     }
 }
 
@@ -137,7 +135,7 @@ pub async fn replays_at_the_same_instant_make_one_row(subject: &impl Subject) {
     let results = tasks.join_all().await;
     assert_eq!(results.iter().filter(|result| result.is_ok()).count(), 1, "{results:?}");
     for error in results.into_iter().filter_map(Result::err) {
-        assert!(matches!(error, OperateError::State { .. }), "{error}");
+        assert_matches!(error, OperateError::State { .. });
     }
     assert_eq!(claim(subject, 9, at(1)).await.1.len(), 1);
 }
@@ -176,7 +174,7 @@ pub async fn a_row_is_released_only_once_its_lease_has_expired(subject: &impl Su
     let id = subject.append(std::slice::from_ref(&envelope)).await[0];
     claim(subject, 1, at(0)).await;
     let live = subject.store().release(id).at(59).await;
-    assert!(matches!(live, Err(OperateError::State { status: Status::Claimed, .. })), "{live:?}");
+    assert_matches!(live, Err(OperateError::State { status: Status::Claimed, .. }));
     assert!(subject.row(&envelope).await.lease.is_some());
     subject.store().release(id).at(60).await.unwrap();
     let row = subject.row(&envelope).await;
@@ -266,7 +264,7 @@ pub async fn every_action_obeys_its_rule_in_every_state(subject: &impl Subject) 
             }
         }
         let nothing = operate(subject, verb, RowId(i64::MAX)).await;
-        assert!(matches!(nothing, Err(OperateError::NotFound(RowId(i64::MAX)))), "{nothing:?}");
+        assert_matches!(nothing, Err(OperateError::NotFound(RowId(i64::MAX))));
     }
 }
 

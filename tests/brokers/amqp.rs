@@ -15,6 +15,7 @@ use outbox_tests::{
     wait::until,
 };
 use serde_json::{Value, json};
+use std::assert_matches;
 
 fn client() -> Amqp {
     AmqpBroker::publisher(&AmqpBroker::url())
@@ -45,7 +46,7 @@ async fn an_address_without_a_queue_gets_no_events() {
             let problem = problem(&client, destination).await;
             assert!(problem.contains("doesn't exist"), "{destination}: {problem}");
         }
-        assert!(matches!(client().publish(message(name)).await, Err(PublishError::NoDestination(_))));
+        assert_matches!(client().publish(message(name)).await, Err(PublishError::NoDestination(_)));
         publish(publication(client().accept_loss(), &topic), &[numbered(1)]).await;
 
         let (subscription, service) = (format!("{name}_mailer"), Service::default());
@@ -54,7 +55,7 @@ async fn an_address_without_a_queue_gets_no_events() {
         service.run_until(client().subscribe_to_topic(&topic, &subscription), 2).await;
         assert_eq!(service.numbers(), [2]);
         let refused = client().subscribe(&topic).connect(&Positions::new()).await;
-        assert!(matches!(refused, Err(SourceError::Rejected(_))), "{refused:?}");
+        assert_matches!(refused, Err(SourceError::Rejected(_)));
 
         let only_one = json!({ "name": subscription, "routing-type": "MULTICAST", "max-consumers": 1 });
         until("the consumer has gone", async || {
@@ -66,7 +67,7 @@ async fn an_address_without_a_queue_gets_no_events() {
         first.connect(&Positions::new()).await.unwrap();
         publish(publication(client().topic(&topic, &subscription), &topic), &[numbered(3)]).await;
         first.receive(1).await.unwrap();
-        assert!(matches!(second.connect(&Positions::new()).await, Err(SourceError::Standby)));
+        assert_matches!(second.connect(&Positions::new()).await, Err(SourceError::Standby));
         assert_eq!(problem(&client().topic(&topic, &subscription), &topic).await, "");
         broker.delete(&topic).await;
     })
@@ -80,10 +81,10 @@ async fn a_wrong_login_is_an_error_at_the_start_and_a_missing_server_is_passed()
         let wrong = Amqp::artemis(&url.replacen('@', "hunter@", 1)).unwrap();
         let problem = problem(&wrong, name).await;
         assert!(problem.contains("refuses the user") && !problem.contains("hunter"), "{problem}");
-        assert!(matches!(
+        assert_matches!(
             wrong.subscribe(name).connect(&Positions::new()).await,
             Err(SourceError::Rejected(_))
-        ));
+        );
         Amqp::artemis(&format!("amqp://127.0.0.1:1,{url}")).unwrap().publish(message(name)).await.unwrap();
     })
     .await;

@@ -24,6 +24,7 @@ use outbox_tests::{
     wait::until,
 };
 use serde_json::{Value, json};
+use std::assert_matches;
 
 async fn exchange(test: &str, arguments: &[(&str, AMQPValue)]) -> (RabbitMqBroker, String) {
     let (broker, exchange) = (RabbitMqBroker::connect(&RabbitMqBroker::url()).await, unique_name(test));
@@ -42,7 +43,7 @@ async fn a_consumer_creates_its_queue_only_on_request() {
     let (broker, exchange) = exchange("publish::rabbitmq::declared", &[]).await;
     let (rabbitmq, queue) = (RabbitMq::new(&RabbitMqBroker::url()).unwrap(), format!("{exchange}-mailer"));
     let error = rabbitmq.subscribe(&queue).connect(&Positions::new()).await.unwrap_err();
-    assert!(matches!(error, SourceError::Rejected(_)), "{error}");
+    assert_matches!(error, SourceError::Rejected(_));
     let mut source = rabbitmq.subscribe(&queue).declare(&exchange);
     source.connect(&Positions::new()).await.unwrap();
     publish(&exchange).await.unwrap();
@@ -80,7 +81,7 @@ async fn only_events_without_a_queue_are_returned() {
     for (numbered, placed) in (0..1_000).map(publish).collect::<Vec<_>>() {
         numbered.await.unwrap().unwrap();
         let error = placed.await.unwrap().unwrap_err();
-        assert!(matches!(error, PublishError::NoDestination(_)), "{error}");
+        assert_matches!(error, PublishError::NoDestination(_));
     }
 }
 
@@ -113,7 +114,7 @@ async fn events_of_a_new_exchange_wait_for_its_first_consumer() {
     let rabbitmq = RabbitMq::new(&RabbitMqBroker::url()).unwrap().declare();
     assert_eq!(rabbitmq.check(std::slice::from_ref(&exchange)).await.unwrap(), []);
     let error = publish(&exchange).await.unwrap_err();
-    assert!(matches!(error, PublishError::NoDestination(_)), "{error}");
+    assert_matches!(error, PublishError::NoDestination(_));
 
     let mut source = rabbitmq.subscribe(&queue).declare(&exchange);
     source.connect(&Positions::new()).await.unwrap();
@@ -356,7 +357,7 @@ async fn a_queue_is_refused_while_another_instance_receives() {
     send::<RabbitMqBroker>(&queue, &events(1..2)).await;
     service.until(1).await;
     let error = source().connect(&Positions::new()).await.unwrap_err();
-    assert!(matches!(error, SourceError::Rejected(_)), "{error}");
+    assert_matches!(error, SourceError::Rejected(_));
     active.stop().await;
 }
 
@@ -365,12 +366,12 @@ async fn an_instance_on_standby_checks_its_queue_again_only_when_it_takes_over()
     let (broker, queue) = exchange("publish::rabbitmq::takeover", &[]).await;
     let [mut active, mut standby] = [(); 2].map(|()| RabbitMqBroker::source(&RabbitMqBroker::url(), &queue));
     active.connect(&Positions::new()).await.unwrap();
-    assert!(matches!(standby.connect(&Positions::new()).await, Err(SourceError::Standby)));
+    assert_matches!(standby.connect(&Positions::new()).await, Err(SourceError::Standby));
 
     // The new queue has no consumer, but the active instance still holds the lock.
     broker.delete(&queue).await;
     broker.create_with(&queue, &[("x-delivery-limit", AMQPValue::LongInt(20))]).await;
-    assert!(matches!(standby.connect(&Positions::new()).await, Err(SourceError::Standby)));
+    assert_matches!(standby.connect(&Positions::new()).await, Err(SourceError::Standby));
     active.disconnect().await;
     let error = loop {
         match standby.connect(&Positions::new()).await.unwrap_err() {

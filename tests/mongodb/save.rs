@@ -16,6 +16,7 @@ use outbox_mongodb::{
     prelude::*,
 };
 use std::{
+    assert_matches,
     error::Error,
     sync::{
         Mutex,
@@ -87,15 +88,15 @@ async fn a_failed_save_stores_nothing_and_runs_once() {
         );
         error
     };
-    assert!(matches!(fails(0).await, SaveError::Over));
-    assert!(matches!(fails(1).await, SaveError::Database(_)));
-    assert!(matches!(fails(2).await, SaveError::Ignored(text) if text.contains("duplicate key")));
-    assert!(matches!(fails(3).await, SaveError::Database(_)));
-    assert!(matches!(fails(4).await, SaveError::Ignored(_)));
-    assert!(matches!(fails(5).await, SaveError::Event(_)));
-    assert!(matches!(fails(6).await, SaveError::Ignored(_)));
-    assert!(matches!(fails(7).await, SaveError::SessionInUse));
-    assert!(matches!(fails(8).await, SaveError::AlreadyStored(id) if id == first.message_id));
+    assert_matches!(fails(0).await, SaveError::Over);
+    assert_matches!(fails(1).await, SaveError::Database(_));
+    assert_matches!(fails(2).await, SaveError::Ignored(text) if text.contains("duplicate key"));
+    assert_matches!(fails(3).await, SaveError::Database(_));
+    assert_matches!(fails(4).await, SaveError::Ignored(_));
+    assert_matches!(fails(5).await, SaveError::Event(_));
+    assert_matches!(fails(6).await, SaveError::Ignored(_));
+    assert_matches!(fails(7).await, SaveError::SessionInUse);
+    assert_matches!(fails(8).await, SaveError::AlreadyStored(id) if id == first.message_id);
     mongo.drop().await;
 }
 
@@ -143,11 +144,11 @@ async fn a_cancelled_save_stores_both_or_neither_and_frees_its_documents() {
         drop(polls(times.try_into().unwrap(), mongo.store.transaction(work)).await);
         // This one conflicts until the first is aborted or committed.
         let again = mongo.store.transaction(async |tx| order(&tx, times).await).await;
-        assert!(matches!(again, Ok(()) | Err(SaveError::Database(_))), "{again:?}");
+        assert_matches!(again, Ok(()) | Err(SaveError::Database(_)));
     }
     until("each order has one event", async || stored(&mongo).await == (11, 11)).await;
     let leaked = leaked.into_inner().unwrap();
-    assert!(matches!(order(leaked.last().unwrap(), 99).await, Err(SaveError::Over)));
+    assert_matches!(order(leaked.last().unwrap(), 99).await, Err(SaveError::Over));
     assert_eq!(stored(&mongo).await, (11, 11));
     mongo.drop().await;
 }

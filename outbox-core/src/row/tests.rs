@@ -1,6 +1,6 @@
 use super::*;
 use crate::{event::MessageId, raise::Envelope, row::RowId};
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 fn row(attempts: u32, progress: &[(&str, HandlerState)]) -> ClaimedRow {
     let envelope = Envelope::stored(MessageId::new(), "orders.order-placed".into(), 1, "{}".into());
@@ -49,15 +49,15 @@ fn retries_temporary_failures_and_remembers_final_results() {
 fn a_rejected_row_is_dead_even_if_the_other_handlers_succeed_later() {
     let row = row(2, &[("c", HandlerState::Refused)]);
     // Nothing failed now, so the row keeps the rejection as its last error.
-    assert!(matches!(decided(&row, &[ok("b")]), Transition::Dead(outcome) if outcome.last_error.is_none()));
+    assert_matches!(decided(&row, &[ok("b")]), Transition::Dead(outcome) if outcome.last_error.is_none());
     let again = decided(&row, &[failed("b", ErrorClass::Transient)]);
-    assert!(matches!(again, Transition::Retry { outcome, .. } if outcome.last_error.is_none()));
+    assert_matches!(again, Transition::Retry { outcome, .. } if outcome.last_error.is_none());
 }
 
 #[test]
 fn a_row_without_results_is_not_dispatched() {
-    assert!(matches!(decided(&row(1, &[]), &[]), Transition::Retry { .. }));
-    assert!(matches!(decided(&row(3, &[]), &[]), Transition::Dead(outcome) if outcome.last_error.is_some()));
+    assert_matches!(decided(&row(1, &[]), &[]), Transition::Retry { .. });
+    assert_matches!(decided(&row(3, &[]), &[]), Transition::Dead(outcome) if outcome.last_error.is_some());
     assert_eq!(decided(&row(1, &[("a", HandlerState::Done)]), &[]), Transition::Dispatched);
     let again = row(1, &[("a", HandlerState::Again)]);
     assert_eq!(decided(&again, &[ok("a")]), Transition::Dispatched);
@@ -70,11 +70,11 @@ fn a_row_without_results_is_not_dispatched() {
 #[test]
 fn a_row_is_dead_after_its_last_attempt_or_a_rejection() {
     for class in [ErrorClass::Transient, ErrorClass::Panic, ErrorClass::Timeout] {
-        assert!(matches!(decided(&row(2, &[]), &[failed("a", class)]), Transition::Retry { .. }));
-        assert!(matches!(decided(&row(3, &[]), &[failed("a", class)]), Transition::Dead { .. }));
+        assert_matches!(decided(&row(2, &[]), &[failed("a", class)]), Transition::Retry { .. });
+        assert_matches!(decided(&row(3, &[]), &[failed("a", class)]), Transition::Dead { .. });
     }
     for class in [ErrorClass::Terminal, ErrorClass::Decode, ErrorClass::Uncertain] {
-        assert!(matches!(decided(&row(1, &[]), &[failed("a", class)]), Transition::Dead { .. }));
+        assert_matches!(decided(&row(1, &[]), &[failed("a", class)]), Transition::Dead { .. });
     }
 }
 
@@ -113,13 +113,13 @@ fn a_failure_counts_even_if_another_handler_is_unavailable() {
     let Transition::Retry { delay, outcome } = decided(&row(1, &[]), &reports) else { panic!() };
     assert_eq!((outcome.failed.len(), outcome.last_error.unwrap().0), (1, ErrorClass::Transient));
     assert_eq!(delay, Duration::from_secs(1), "the failure has its own backoff");
-    assert!(matches!(decided(&row(3, &[]), &reports), Transition::Dead(_)));
+    assert_matches!(decided(&row(3, &[]), &reports), Transition::Dead(_));
 }
 
 #[test]
 fn a_rejected_row_waits_for_handlers_that_are_unavailable() {
     let reports = [failed("a", ErrorClass::Terminal), failed("b", ErrorClass::Unavailable)];
-    assert!(matches!(decided(&row(3, &[]), &reports), Transition::Retry { .. } | Transition::Wait { .. }));
+    assert_matches!(decided(&row(3, &[]), &reports), Transition::Retry { .. } | Transition::Wait { .. });
 }
 
 #[test]

@@ -8,7 +8,7 @@ use outbox_contracts::{AsyncApi, Broker, ContractError, ContractErrors, check_re
 use outbox_core::{HandlerError, Router, publish::Publication, testing::MemoryBroker};
 use samples::{FilterSaved, Weighed, document, publication, received, router, unchanged};
 use serde_json::{Value, json};
-use std::{collections::BTreeSet, fs, path::PathBuf};
+use std::{assert_matches, collections::BTreeSet, fs, path::PathBuf};
 
 /// A file of its own, which doesn't exist.
 fn file(test: &str) -> PathBuf {
@@ -61,7 +61,7 @@ fn a_document_is_written_only_on_request() {
     let (document, path) = published("written", |_| ());
     fs::remove_file(&path).unwrap();
     let error = only_error(document.check(&path));
-    assert!(matches!(error, ContractError::NoFile { .. }), "{error}");
+    assert_matches!(error, ContractError::NoFile { .. });
     document.clone().update(true).check(&path).unwrap();
     document.check(&path).unwrap();
     assert_eq!(
@@ -162,7 +162,7 @@ fn consumers_are_warned_of_a_new_version_and_of_lost_messages() {
     let moved = AsyncApi::new("Shop", Broker::Nats, "nats.example.com:4222")
         .publishes(&router([publication("tests.parcels").to("other")]));
     let error = only_error(moved.update(true).check(&path));
-    assert!(matches!(error, ContractError::NotPublished { .. }), "{error}");
+    assert_matches!(error, ContractError::NotPublished { .. });
     assert!(error.to_string().contains(r#"no longer sent to "parcels""#), "{error}");
 }
 
@@ -222,7 +222,7 @@ fn the_schema_of_a_deleted_type_is_kept() {
     let json = document.to_json();
     assert!(json["components"]["messages"]["asyncapi-tests.parcel-sent.v1"].get("payload").is_some());
     let error = only_error(document.check(&path));
-    assert!(matches!(error, ContractError::Outdated { .. }), "{error}");
+    assert_matches!(error, ContractError::Outdated { .. });
     let other = publication("tests.parcels").event::<Weighed>().to("parcels");
     let document = AsyncApi::new("Shop", Broker::Nats, "nats.example.com:4222").publishes(&router([other]));
     let message = &document.to_json()["components"]["messages"]["asyncapi-tests.weighed.v1"];
@@ -265,7 +265,7 @@ fn a_consumer_checks_what_it_expects() {
         headers["properties"]["ce-type"]["const"] = json!("asyncapi-tests.parcel-sent.v3");
     });
     let error = only_error(check_received(&received(), [&newer]));
-    assert!(matches!(error, ContractError::VersionNotRead { .. }), "{error}");
+    assert_matches!(error, ContractError::VersionNotRead { .. });
     let (_, without) = published("without", |known| known["operations"] = json!({}));
     let error = only_error(check_received(&received(), [&without])).to_string();
     assert!(error.contains("no document says that it is published"), "{error}");

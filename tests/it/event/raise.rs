@@ -9,7 +9,7 @@ use outbox_core::{
 use outbox_tests::events::{CustomerMoved, NoteTaken, OrderNumbered, OrderPlaced};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, fmt::Debug};
+use std::{assert_matches, collections::BTreeMap, fmt::Debug};
 
 /// An event whose written and readable schemas differ.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, OutboxEvent)]
@@ -290,7 +290,7 @@ fn a_payload_is_limited_to_one_mebibyte() {
     );
     // The limit applies to the JSON, including escapes.
     let escaped = NoteTaken { text: "\u{1}".repeat(MAX_PAYLOAD_BYTES / 6 + 1) };
-    assert!(matches!(Envelope::new(&escaped), Err(EventError::PayloadTooLarge { .. })));
+    assert_matches!(Envelope::new(&escaped), Err(EventError::PayloadTooLarge { .. }));
 }
 
 #[test]
@@ -361,7 +361,7 @@ fn the_total_size_of_the_headers_is_limited() {
     let filled = |bytes: usize| note().with_header("h", "x".repeat(bytes - r#"{"h":""}"#.len()));
     assert_eq!(filled(MAX_HEADERS_BYTES).check(), Ok(()));
     let error = filled(MAX_HEADERS_BYTES + 1).check().unwrap_err();
-    assert!(matches!(error, EventError::TooLong { field: "headers", bytes: 65_537, limit: 65_536, .. }));
+    assert_matches!(error, EventError::TooLong { field: "headers", bytes: 65_537, limit: 65_536, .. });
     let many = (0..5000).fold(note(), |envelope, n| envelope.with_header(format!("header-{n}"), "v"));
     assert!(many.check().is_err());
 }
@@ -450,10 +450,10 @@ fn a_retried_save_keeps_the_order_and_the_ids_of_its_events() {
 fn an_invalid_event_is_rejected_immediately_or_by_the_next_save() {
     let huge = || NoteTaken { text: "x".repeat(MAX_PAYLOAD_BYTES) };
     let mut buffer = EventBuffer::<u64>::default();
-    assert!(matches!(buffer.try_raise(huge()), Err(EventError::PayloadTooLarge { .. })));
+    assert_matches!(buffer.try_raise(huge()), Err(EventError::PayloadTooLarge { .. }));
     assert_eq!((buffer.len(), buffer.check()), (0, Ok(())));
     buffer.raise(huge());
-    assert!(matches!(buffer.check(), Err(EventError::PayloadTooLarge { .. })));
+    assert_matches!(buffer.check(), Err(EventError::PayloadTooLarge { .. }));
     assert!(buffer.resolve(&0).is_err());
     buffer.discard();
     buffer.raise_with(move |_| huge());

@@ -17,6 +17,7 @@ use outbox_tests::{
 };
 use sea_orm::{ConnectionTrait, DatabaseConnection};
 use std::{
+    assert_matches,
     collections::BTreeSet,
     future::pending,
     sync::{
@@ -161,7 +162,7 @@ async fn a_consumer_stores_the_events_of_a_worker_that_has_not_started_yet() {
 
     let without_handlers = options().consume(broker.subscribe("us", "us"), Vec::<String>::new());
     for options in [without_handlers, options().only_handlers("", ["received.*"])] {
-        assert!(matches!(options.start(&database.db).await, Err(StartError::Relay(RelayError::Config(_)))));
+        assert_matches!(options.start(&database.db).await, Err(StartError::Relay(RelayError::Config(_))));
     }
     database.drop().await;
 }
@@ -181,7 +182,7 @@ async fn without_migration_no_process_starts_on_missing_tables(database: &TestDa
     let web = || with_handlers([]).router(|router| router.on("notes.keep", needs_a_state)).without_relay();
     for options in [web(), with_handlers(["own.record"])] {
         let error = options.without_migration().start(&database.db).await.unwrap_err();
-        assert!(matches!(error, StartError::Relay(RelayError::Store(_))), "{error}");
+        assert_matches!(error, StartError::Relay(RelayError::Store(_)));
     }
     let web = web().start(&database.db).await.unwrap();
     assert_eq!(database.count("outbox_control WHERE kind = 'relay'").await, 0);
@@ -242,9 +243,7 @@ async fn a_rejected_subscription_fails_the_start_and_stops_nothing_later() {
     let (handle, attempts) = start(1).await;
     let handle = handle.unwrap();
     until("it was rejected twice", async || attempts.load(SeqCst) > 3).await;
-    assert!(
-        matches!(handle.health().status(), HealthStatus::Failing { error, .. } if error.contains("no such"))
-    );
+    assert_matches!(handle.health().status(), HealthStatus::Failing { error, .. } if error.contains("no such"));
     append(&database.db, &[placed(1)]).await;
     until("the relay still works", async || database.count("calls").await == 1).await;
     handle.shutdown().await.unwrap();

@@ -10,6 +10,7 @@ use outbox_tests::{
 use sea_orm::{
     ConnectionTrait, EntityTrait, PaginatorTrait, QueryOrder, Set, TransactionTrait, prelude::Uuid,
 };
+use std::assert_matches;
 
 for_each_database! {
     a_save_writes_the_root_and_its_events_together,
@@ -102,7 +103,7 @@ async fn a_failed_save_can_be_repeated(database: &TestDatabase) {
     Order::place("A-1").save(db).await.unwrap();
     let mut twin = Order::place("A-1");
     let error = twin.save(db).await.unwrap_err();
-    assert!(matches!(error, SaveError::Database(_)), "{error}");
+    assert_matches!(error, SaveError::Database(_));
     assert_eq!((twin.pending_events(), database.count("outbox").await), (1, 1));
     twin.code = Set("A-2".into());
     twin.save(db).await.unwrap();
@@ -136,7 +137,7 @@ async fn a_missing_outbox_table_fails_the_save_with_instructions(database: &Test
     database.db.execute_unprepared("DROP TABLE outbox").await.unwrap();
     let mut order = Order::place("A-1");
     let error = order.save(&database.db).await.unwrap_err();
-    assert!(matches!(error, SaveError::Schema(_)), "{error:?}");
+    assert_matches!(error, SaveError::Schema(_));
     assert!(error.to_string().contains("run the migrations"), "{error}");
     assert_eq!((order.pending_events(), database.count("orders").await), (1, 0));
 }
@@ -151,7 +152,7 @@ async fn invalid_events_fail_the_save_before_anything_is_written(database: &Test
     assert!(refused.to_string().contains("put a reference into the event"), "{refused}");
     let mut lazy = Order::place("A-2");
     lazy.raise_with(|_| OrderShipped { carrier: "x".repeat(2_000_000) });
-    assert!(matches!(lazy.save(db).await.unwrap_err(), SaveError::Event(_)));
+    assert_matches!(lazy.save(db).await.unwrap_err(), SaveError::Event(_));
     let mut nul = Note::take("title with \0", "body");
     let error = nul.save(db).await.unwrap_err();
     let is_nul = matches!(&error, SaveError::Event(outbox_core::EventError::Nul { .. }));
@@ -246,7 +247,7 @@ async fn deleting_a_missing_root_is_an_error_and_keeps_the_event(database: &Test
     let mut order = Order::from(model);
     order.raise(OrderShipped { carrier: "x".into() });
     let error = order.delete(db).await.unwrap_err();
-    assert!(matches!(error, SaveError::Gone { aggregate_type: "order" }), "{error}");
+    assert_matches!(error, SaveError::Gone { aggregate_type: "order" });
     assert_eq!((order.pending_events(), database.count("outbox").await), (1, 1));
 }
 
@@ -260,10 +261,10 @@ async fn events_of_a_missing_root_are_not_stored(database: &TestDatabase) {
     // The root is unchanged, so SeaORM sends no UPDATE for it.
     full.raise(OrderShipped { carrier: "x".into() });
     flat.raise(OrderShipped { carrier: "x".into() });
-    assert!(matches!(full.save(db).await, Err(SaveError::Gone { aggregate_type: "order" })));
-    assert!(matches!(flat.save(db).await, Err(SaveError::Gone { aggregate_type: "order" })));
+    assert_matches!(full.save(db).await, Err(SaveError::Gone { aggregate_type: "order" }));
+    assert_matches!(flat.save(db).await, Err(SaveError::Gone { aggregate_type: "order" }));
     flat.status = Set("new".into());
-    assert!(matches!(flat.save(db).await, Err(SaveError::Gone { aggregate_type: "order" })));
+    assert_matches!(flat.save(db).await, Err(SaveError::Gone { aggregate_type: "order" }));
     assert_eq!((full.pending_events(), database.count("outbox").await), (1, 1));
 }
 

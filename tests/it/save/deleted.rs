@@ -13,7 +13,7 @@ use outbox_tests::{
     wait::until,
 };
 use sea_orm::{ConnectionTrait, TransactionTrait};
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 for_each_database! {
     a_committed_save_whose_events_are_deleted_is_not_reported_as_rolled_back,
@@ -43,7 +43,7 @@ async fn saved(database: &TestDatabase, number: &str, commits: bool) -> Order {
 
 async fn assert_unknown(database: &TestDatabase, order: &mut Order) {
     let error = order.save(&database.db).await.unwrap_err();
-    assert!(matches!(error, SaveError::LastSaveUnknown { aggregate_type: "order" }), "{error}");
+    assert_matches!(error, SaveError::LastSaveUnknown { aggregate_type: "order" });
     assert_eq!((database.count("orders").await, database.count("outbox").await), (1, 0));
 }
 
@@ -61,7 +61,7 @@ async fn a_purge_makes_only_earlier_saves_unknown(database: &TestDatabase) {
     until("the event is purged", || async { store.purge(&purge).await.unwrap().rows == 1 }).await;
     assert_unknown(database, &mut order).await;
     let error = saved(database, "A-2", false).await.save(&database.db).await.unwrap_err();
-    assert!(matches!(error, SaveError::RolledBack { .. }), "{error}");
+    assert_matches!(error, SaveError::RolledBack { .. });
 }
 
 /// It has the rights that an earlier release granted.
@@ -77,16 +77,16 @@ async fn a_producer_that_may_not_read_the_deletions_reports_no_rollback(database
         error
     };
     let error = save().await;
-    assert!(matches!(error, SaveError::LastSaveUnknown { .. }), "{error}");
+    assert_matches!(error, SaveError::LastSaveUnknown { .. });
     let role = login.trim_end_matches("_login");
     let revoke = format!("REVOKE SELECT (kind, name, updated_at) ON outbox_control FROM {role}");
     database.db.execute_unprepared(&revoke).await.unwrap();
     let error = save().await;
-    assert!(matches!(error, SaveError::LastSaveUnknown { .. }), "{error}");
+    assert_matches!(error, SaveError::LastSaveUnknown { .. });
     // On PostgreSQL, the denied query must not abort the caller's transaction.
     let db = logins.connect("producer").await;
     let tx = db.begin().await.unwrap();
-    assert!(matches!(order.save(&tx).await, Err(SaveError::LastSaveUnknown { .. })));
+    assert_matches!(order.save(&tx).await, Err(SaveError::LastSaveUnknown { .. }));
     tx.execute_unprepared("SELECT 1").await.unwrap();
     tx.commit().await.unwrap();
     db.close().await.unwrap();

@@ -17,7 +17,7 @@ use sea_orm::{
     ActiveModelTrait, ConnectionTrait, DbErr, EntityTrait, IntoActiveModel, IsolationLevel, PaginatorTrait,
     Set, StreamTrait, TransactionError, TransactionTrait,
 };
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 use tokio::sync::{oneshot, watch};
 
 for_each_database! {
@@ -159,7 +159,7 @@ async fn aggregates_learn_of_every_kind_of_rollback(database: &TestDatabase) {
                     inner.rollback().await.unwrap();
                 }
                 // The outer transaction is still open, but the rollback is already known.
-                assert!(matches!(order.save(&tx).await, Err(SaveError::RolledBack { .. })));
+                assert_matches!(order.save(&tx).await, Err(SaveError::RolledBack { .. }));
                 tx.commit().await.unwrap();
             }
         }
@@ -178,7 +178,7 @@ async fn aggregates_without_events_learn_of_a_rollback(database: &TestDatabase) 
     order.save(&tx).await.unwrap();
     tx.rollback().await.unwrap();
     // Without this error, SeaORM would take the root for unchanged and silently write nothing.
-    assert!(matches!(order.save(&database.db).await, Err(SaveError::RolledBack { .. })));
+    assert_matches!(order.save(&database.db).await, Err(SaveError::RolledBack { .. }));
 }
 
 async fn after_a_commit_no_messages_are_looked_up(database: &TestDatabase) {
@@ -231,7 +231,7 @@ async fn an_outbox_transaction_works_like_any_connection(database: &TestDatabase
             Err::<(), _>(SaveError::Database(DbErr::Custom("mine".to_owned())))
         })
     });
-    assert!(matches!(undone.await, Err(TransactionError::Transaction(_))));
+    assert_matches!(undone.await, Err(TransactionError::Transaction(_)));
     drop(
         StreamTrait::stream_raw(&tx, sea_orm::Statement::from_string(tx_backend(database), "SELECT 1"))
             .await
@@ -294,7 +294,7 @@ async fn a_half_finished_save_is_never_committed(database: &TestDatabase) {
                 (outcome(&first), counts(database).await),
                 (Some(TransactionOutcome::RolledBack), (0, 0))
             );
-            assert!(matches!(first.save(&database.db).await, Err(SaveError::RolledBack { .. })));
+            assert_matches!(first.save(&database.db).await, Err(SaveError::RolledBack { .. }));
         }
     }
     // The cancelled save can be repeated.

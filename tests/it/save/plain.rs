@@ -16,6 +16,7 @@ use sea_orm::{
     Set, TransactionTrait, sea_query::Expr,
 };
 use serde::{Deserialize, Serialize};
+use std::assert_matches;
 
 use super::key_locks::assert_waits;
 
@@ -164,7 +165,7 @@ async fn each_way_to_save_a_row_shares_its_key_and_version(database: &TestDataba
     append_for(&tx, &model, Changed("bulk".into())).await.unwrap();
     tx.commit().await.unwrap();
     aggregate.raise(Changed("late".into()));
-    assert!(matches!(aggregate.save(db).await, Err(SaveError::Stale { loaded: 3, stored: 4, .. })));
+    assert_matches!(aggregate.save(db).await, Err(SaveError::Stale { loaded: 3, stored: 4, .. }));
     let model = members::Entity::find().one(db).await.unwrap().unwrap();
     model
         .into_active_model()
@@ -239,10 +240,10 @@ async fn a_failed_write_raises_nothing_even_if_the_caller_commits(database: &Tes
         for taken in
             [member("ann").insert(tx).await, ActiveModelTrait::update(renamed(&bea, "ann"), tx).await]
         {
-            assert!(matches!(
+            assert_matches!(
                 taken.unwrap_err().sql_err(),
                 Some(sea_orm::SqlErr::UniqueConstraintViolation(_))
-            ));
+            );
         }
         renamed(&bea, "cy").update(tx).await
     };
@@ -274,9 +275,9 @@ async fn a_missing_or_stale_row_is_refused(database: &TestDatabase) {
         }
     }
     let tx = db.begin().await.unwrap();
-    assert!(matches!(append_for(&tx, &missing, Changed("wrong".into())).await, Err(SaveError::Gone { .. })));
+    assert_matches!(append_for(&tx, &missing, Changed("wrong".into())).await, Err(SaveError::Gone { .. }));
     let seat = seats::Model { hall: "a".into(), number: 1, taken: false };
-    assert!(matches!(append_for(&tx, &seat, Changed("wrong".into())).await, Err(SaveError::Gone { .. })));
+    assert_matches!(append_for(&tx, &seat, Changed("wrong".into())).await, Err(SaveError::Gone { .. }));
     tx.commit().await.unwrap();
     assert_eq!(events(database).await, ["member/1 1 +ann", "member/1 2 ann>bea"]);
 }

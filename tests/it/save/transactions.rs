@@ -12,7 +12,7 @@ use sea_orm::{
     ActiveModelTrait, ConnectionTrait, DatabaseConnection, DatabaseExecutor, DatabaseTransaction,
     EntityTrait, IntoActiveModel, QueryOrder, Set, TransactionTrait,
 };
-use std::sync::Arc;
+use std::{assert_matches, sync::Arc};
 use tokio::sync::Barrier;
 
 for_each_database! {
@@ -156,12 +156,12 @@ async fn saving_an_aggregate_after_a_rollback_is_an_error(database: &TestDatabas
     order.ship("DHL");
     let tx = db.begin().await.unwrap();
     order.save(&tx).await.unwrap();
-    assert!(matches!(order.last_save(), LastSave::Joined { ids, .. } if ids.len() == 1));
+    assert_matches!(order.last_save(), LastSave::Joined { ids, .. } if ids.len() == 1);
     tx.rollback().await.unwrap();
     // Without this error, SeaORM would take the root for unchanged and silently write nothing.
     for _ in 0..2 {
         let error = order.save(db).await.unwrap_err();
-        assert!(matches!(error, SaveError::RolledBack { aggregate_type: "order", .. }), "{error}");
+        assert_matches!(error, SaveError::RolledBack { aggregate_type: "order", .. });
     }
     assert_eq!(database.count("outbox").await, 1);
     let stored = orders::Entity::find().one(db).await.unwrap().unwrap();
@@ -185,7 +185,7 @@ async fn an_aggregate_can_be_saved_again_after_its_transaction_committed(databas
     tx.commit().await.unwrap();
     order.ship("DHL");
     order.save(&database.db).await.unwrap();
-    assert!(matches!(order.last_save(), LastSave::Settled));
+    assert_matches!(order.last_save(), LastSave::Settled);
     assert_eq!(database.count("outbox").await, 2);
 }
 
@@ -199,12 +199,12 @@ async fn a_save_with_a_lost_commit_response_is_recognised_as_stored(database: &T
     let db = connect(&proxy.url, 1).await;
     proxy.lose_the_next_commits_answer();
     let error = order.save(&db).await.unwrap_err();
-    assert!(matches!(error, SaveError::Database(_)), "{error}");
-    assert!(matches!(order.last_save(), LastSave::CommitUnknown(ids) if ids.len() == 1));
+    assert_matches!(error, SaveError::Database(_));
+    assert_matches!(order.last_save(), LastSave::CommitUnknown(ids) if ids.len() == 1);
     // The key is generated, so only the stored events show that the order exists.
     for _ in 0..2 {
         let error = order.save(&database.db).await.unwrap_err();
-        assert!(matches!(error, SaveError::AlreadyStored { aggregate_type: "order", .. }), "{error}");
+        assert_matches!(error, SaveError::AlreadyStored { aggregate_type: "order", .. });
     }
     assert_eq!((database.count("orders").await, database.count("outbox").await), (1, 1));
 }
@@ -352,6 +352,6 @@ async fn ids_that_exist_already_do_not_look_like_a_stored_message(database: &Tes
     Order::place("A-1").save(&database.db).await.unwrap();
     database.db.execute_unprepared("ALTER TABLE outbox ALTER COLUMN id RESTART WITH 1").await.unwrap();
     let mut order = Order::place("A-2");
-    assert!(matches!(order.save(&database.db).await, Err(SaveError::Database(_))));
+    assert_matches!(order.save(&database.db).await, Err(SaveError::Database(_)));
     order.save(&database.db).await.unwrap();
 }

@@ -15,7 +15,7 @@ use outbox_tests::{
 use sea_orm::{
     ConnectionTrait, DatabaseExecutor, EntityTrait, PaginatorTrait, Set, Statement, TransactionTrait,
 };
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 use tokio::sync::oneshot;
 
 for_each_database! {
@@ -124,12 +124,12 @@ async fn a_failed_unit_writes_nothing_and_can_be_repeated(database: &TestDatabas
     }
     // First the last root is invalid, then an event that exists only after its root was written.
     let error = save_all(db, &mut all).await.unwrap_err();
-    assert!(matches!(error, SaveError::Database(_)), "{error}");
+    assert_matches!(error, SaveError::Database(_));
     all[2].code = Set("A-3".into());
     let mut late = Order::place("A-4");
     late.raise_with(|_| OrderShipped { carrier: "x".repeat(2_000_000) });
     let error = save_all(db, all.iter_mut().chain([&mut late])).await.unwrap_err();
-    assert!(matches!(error, SaveError::Event(_)), "{error}");
+    assert_matches!(error, SaveError::Event(_));
     assert_eq!(counts(database).await, (1, 1));
     assert!(all.iter().all(|order| order.pending_events() == 2 && order.id.is_not_set()));
     save_all(db, &mut all).await.unwrap();
@@ -157,11 +157,11 @@ async fn all_aggregates_of_a_unit_learn_of_a_rollback(database: &TestDatabase) {
     let (mut order, mut note) = (Order::place("A-1"), Note::take("a", "b"));
     let tx = db.begin().await.unwrap();
     UnitOfWork::new().save(&mut order).save(&mut note).run(&tx).await.unwrap();
-    assert!(matches!(order.last_save(), LastSave::Joined { ids, outcome: None, .. } if ids.len() == 1));
+    assert_matches!(order.last_save(), LastSave::Joined { ids, outcome: None, .. } if ids.len() == 1);
     tx.rollback().await.unwrap();
     for _ in 0..2 {
-        assert!(matches!(order.save(db).await, Err(SaveError::RolledBack { aggregate_type: "order" })));
-        assert!(matches!(note.save(db).await, Err(SaveError::RolledBack { aggregate_type: "note" })));
+        assert_matches!(order.save(db).await, Err(SaveError::RolledBack { aggregate_type: "order" }));
+        assert_matches!(note.save(db).await, Err(SaveError::RolledBack { aggregate_type: "note" }));
     }
     // An `OutboxTransaction` also informs aggregates without events.
     let mut order = Order::place("A-2");
@@ -171,8 +171,8 @@ async fn all_aggregates_of_a_unit_learn_of_a_rollback(database: &TestDatabase) {
         Err::<(), _>(SaveError::Database(sea_orm::DbErr::Custom("mine".to_owned())))
     });
     undone.await.unwrap_err();
-    assert!(matches!(silent.save(db).await, Err(SaveError::RolledBack { aggregate_type: "note" })));
-    assert!(matches!(order.save(db).await, Err(SaveError::RolledBack { aggregate_type: "order" })));
+    assert_matches!(silent.save(db).await, Err(SaveError::RolledBack { aggregate_type: "note" }));
+    assert_matches!(order.save(db).await, Err(SaveError::RolledBack { aggregate_type: "order" }));
     assert_eq!((counts(database).await, database.count("notes").await), ((0, 0), 0));
 }
 
@@ -182,14 +182,14 @@ async fn a_unit_with_a_lost_commit_response_is_recognised_as_stored(database: &T
     let db = connect(&proxy.url, 1).await;
     proxy.lose_the_next_commits_answer();
     let error = save_all(&db, &mut all).await.unwrap_err();
-    assert!(matches!(error, SaveError::Database(_)), "{error}");
+    assert_matches!(error, SaveError::Database(_));
     for _ in 0..2 {
         let error = save_all(&database.db, &mut all).await.unwrap_err();
-        assert!(matches!(error, SaveError::AlreadyStored { aggregate_type: "order", .. }), "{error}");
+        assert_matches!(error, SaveError::AlreadyStored { aggregate_type: "order", .. });
     }
     // That unit stopped at the first order; the second one detects it by itself.
     let error = all[1].save(&database.db).await.unwrap_err();
-    assert!(matches!(error, SaveError::AlreadyStored { .. }), "{error}");
+    assert_matches!(error, SaveError::AlreadyStored { .. });
     assert_eq!(counts(database).await, (2, 2));
 }
 
@@ -203,13 +203,10 @@ async fn an_already_stored_message_blocks_only_its_own_aggregate(database: &Test
     tx.commit().await.unwrap();
     let unit = UnitOfWork::new().save(&mut first).save(&mut second);
     let error = unit.run(&database.db).await.unwrap_err();
-    assert!(
-        matches!(error, SaveError::AlreadyStored { aggregate_type: "note", message_id } if message_id == id),
-        "{error}"
-    );
+    assert_matches!(error, SaveError::AlreadyStored { aggregate_type: "note", message_id } if message_id == id);
     assert_eq!((counts(database).await, database.count("notes").await), ((0, 1), 0));
     first.save(&database.db).await.unwrap();
-    assert!(matches!(second.save(&database.db).await, Err(SaveError::AlreadyStored { .. })));
+    assert_matches!(second.save(&database.db).await, Err(SaveError::AlreadyStored { .. }));
     assert_eq!(counts(database).await, (1, 2));
 }
 
@@ -347,7 +344,7 @@ async fn a_save_on_an_executor_wakes_the_relay(database: &TestDatabase) {
         );
         order.status = Set("again".into());
         order.save(&database.db).await.unwrap();
-        assert!(matches!(order.last_save(), LastSave::Settled));
+        assert_matches!(order.last_save(), LastSave::Settled);
     })
     .await;
     assert_eq!(counts(database).await, (1, 1));

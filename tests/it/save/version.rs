@@ -6,6 +6,7 @@ use outbox_tests::{
     for_each_database,
 };
 use sea_orm::{ConnectionTrait, EntityTrait, QueryOrder, TransactionTrait};
+use std::assert_matches;
 
 for_each_database! {
     every_save_increments_the_version_of_its_events,
@@ -60,10 +61,7 @@ async fn saving_a_stale_root_is_refused(database: &TestDatabase) {
             mine.save(db).await
         };
         let error = saved.unwrap_err();
-        assert!(
-            matches!(error, SaveError::Stale { aggregate_type: "support-ticket", loaded: 1, stored: 2 }),
-            "{error}"
-        );
+        assert_matches!(error, SaveError::Stale { aggregate_type: "support-ticket", loaded: 1, stored: 2 });
     }
     assert_eq!((stored(database).await.state.as_str(), mine.pending_events()), ("theirs", 1));
     assert_eq!(versions(database).await, [1, 2]);
@@ -76,9 +74,9 @@ async fn deleting_a_stale_root_is_refused(database: &TestDatabase) {
     let mut ticket = Ticket::from(stored(database).await);
     ticket.move_to("on");
     ticket.save(db).await.unwrap();
-    assert!(matches!(stale.delete(db).await, Err(SaveError::Stale { .. })));
+    assert_matches!(stale.delete(db).await, Err(SaveError::Stale { .. }));
     ticket.delete(db).await.unwrap();
-    assert!(matches!(stale.save(db).await, Err(SaveError::Gone { aggregate_type: "support-ticket" })));
+    assert_matches!(stale.save(db).await, Err(SaveError::Gone { aggregate_type: "support-ticket" }));
     assert_eq!(database.count("tickets").await, 0);
 }
 

@@ -11,7 +11,7 @@ use outbox_tests::{
 use sea_orm::{
     ActiveModelTrait, ConnectionTrait, DatabaseConnection, DbErr, Set, TransactionTrait, prelude::Uuid,
 };
-use std::{sync::Arc, time::Duration};
+use std::{assert_matches, sync::Arc, time::Duration};
 use tokio::{
     sync::{Barrier, oneshot},
     task::JoinSet,
@@ -274,11 +274,11 @@ async fn an_invalid_consumer_name_is_refused_without_a_query(database: &TestData
     for name in ["", "a ", "a\0b", &"x".repeat(201)] {
         let never = async |_: &OutboxTransaction| -> Result<(), InboxError> { panic!("the effect ran") };
         let error = INBOX.once_in(&db, name, MessageId::new(), never).await.unwrap_err();
-        assert!(matches!(error, InboxError::Consumer { .. }), "{error}");
+        assert_matches!(error, InboxError::Consumer { .. });
         assert!(error.to_string().contains("use another name"), "{error}");
         let never = async |_: &_| -> Result<(), InboxError> { panic!("the effect ran") };
         let error = INBOX.once(&tx, name, MessageId::new(), never).await.unwrap_err();
-        assert!(matches!(error, InboxError::Consumer { .. }), "{error}");
+        assert_matches!(error, InboxError::Consumer { .. });
     }
     tx.rollback().await.unwrap();
     assert_eq!(statements.take(), [""; 0]);
@@ -288,7 +288,7 @@ async fn a_missing_inbox_table_is_reported_with_instructions(database: &TestData
     database.db.execute_unprepared("DROP TABLE outbox_inbox").await.unwrap();
     let never = async |_: &OutboxTransaction| -> Result<(), InboxError> { panic!("the effect ran") };
     let error = INBOX.once_in(&database.db, "a", MessageId::new(), never).await.unwrap_err();
-    assert!(matches!(error, InboxError::Schema(_)), "{error:?}");
+    assert_matches!(error, InboxError::Schema(_));
     assert!(error.to_string().contains("run the migrations"), "{error}");
 }
 
