@@ -65,7 +65,7 @@ case $area in
   brokers) servers='postgres mysql nats rabbitmq kafka artemis elasticmq moto' targets=(--test brokers) ;;
   # They share the queues of a namespace, so they run one after the other.
   service-bus) servers=none targets=(--test brokers) only=(--test-threads=1 service_bus::scenarios) ;;
-  mongodb) servers=mongodb targets=(--test mongodb --test log) ;;
+  mongodb) servers=mongodb targets=(--test mongodb) ;;
   browser) servers='postgres mysql mongodb chromium' targets=(--test browser) ;;
   recipes) servers='postgres mysql chromium' targets=(--test catalogue) ;;
   macros) servers=none targets=(--test ui) ;;

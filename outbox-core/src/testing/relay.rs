@@ -250,7 +250,7 @@ impl<S: Inspect> TestRelay<S> {
     }
 
     /// Runs passes until all rows are finished. When nothing is due, it puts the clock forward to the next retry, due
-    /// time or end of a lease. After a crash it continues with the next pass.
+    /// time or end of a lease, and while a circuit is open, to its next probe. After a crash it continues with the next pass.
     ///
     /// It ends when each row is dispatched, dead, without a handler, or has waited for an hour for an unavailable or paused
     /// one; or after 10,000 passes. [`DrainReport::left`] contains the remaining rows.
@@ -311,7 +311,7 @@ impl<S: Inspect> TestRelay<S> {
                     waits.record(&report, now)
                 }
             };
-            let side = match &self.side_work {
+            let mut side = match &self.side_work {
                 Some(step) if !has_claimed || passes == last_pass => {
                     step(self.router.routes().to_vec()).await
                 }
@@ -327,6 +327,9 @@ impl<S: Inspect> TestRelay<S> {
                 last_pass = passes + MAX_PASSES;
             }
             if !continues || passes == last_pass {
+                side.warnings.extend(
+                    continues.then(|| format!("the relay was stopped after {passes} passes, with work left")),
+                );
                 let is_for_later = if span.is_some() { is_scheduled } else { is_future_occurrence };
                 let rows = self.rows().await;
                 let left = rows.iter().filter(|row| is_unresolved(row) && !is_for_later(row, now));
@@ -348,6 +351,8 @@ impl<S: Inspect> TestRelay<S> {
         let is_awaited =
             |next: &DateTime<Utc>| rest.map_or(upcoming.has_work, |rest| *next <= self.now() + rest);
         match (upcoming.next.filter(is_awaited).or(upcoming.stored_ahead), last_ahead) {
+            // The passes before a probe would mostly postpone rows again.
+            (Some(next), None) => self.clock.advance_to(upcoming.probe.unwrap_or(next).max(next)),
             (Some(next), _) => self.clock.advance_to(next),
             (None, Some(last)) if last > self.clock.ahead() => self.clock.set_ahead(last),
             (None, _) => return false,

@@ -11,11 +11,14 @@ use crate::{
     tuning::CONTROL_INTERVAL,
 };
 use chrono::{DateTime, TimeDelta, Utc};
+use std::time::Duration;
 
 /// The number of passes without progress after which rows that wait for an unavailable or paused handler count as stuck.
 const MAX_WAITING_PASSES: u32 = 20;
 /// How long a drain keeps putting the clock forward for stuck rows alone.
 const MAX_STUCK_TIME: TimeDelta = TimeDelta::hours(1);
+/// How late a drain can deliver other events while it skips to the next probe.
+const MAX_PROBE_STEP: Duration = Duration::from_mins(1);
 /// The number of waiting rows that are read first. More are read only if none of them is work for the relay.
 const FIRST_READ_ROWS: u32 = 4;
 
@@ -35,6 +38,8 @@ pub(super) struct Upcoming {
     pub(super) next: Option<Time>,
     /// Whether anything waits, apart from future occurrences and rows that have been stuck for [`MAX_STUCK_TIME`].
     pub(super) has_work: bool,
+    /// The next probe of an open circuit, at most [`MAX_PROBE_STEP`] ahead.
+    pub(super) probe: Option<Time>,
     /// When a row was stored that isn't scheduled, and waits only because the clock that stored it was ahead.
     pub(super) stored_ahead: Option<Time>,
 }
@@ -72,8 +77,10 @@ impl Waits {
         for table in Table::ALL {
             rows.extend(waiting_rows(store, router, table, now, is_work).await);
         }
-        // An open circuit keeps due rows from being claimed.
-        let probe = gates.and_then(Gates::until_probe).map(|span| after(wall_time(), span));
+        let probes = || gates.into_iter().flat_map(Gates::probes);
+        // Such a circuit keeps due rows from being claimed.
+        let held_for = probes().filter(|(_, wants_rows)| !wants_rows).map(|(wait, _)| wait).min();
+        let probe = held_for.map(|wait| after(wall_time(), wait));
         let has_early_retry =
             gates.is_some_and(Gates::has_early_retry) && rows.iter().any(|row| row.last_error.is_some());
         let early_retry = has_early_retry.then(|| after(wall_time(), CONTROL_INTERVAL));
@@ -93,6 +100,7 @@ impl Waits {
                 .chain(early_retry)
                 .min(),
             has_work: rows.iter().any(is_work) || (has_stuck_rows && stuck_for < MAX_STUCK_TIME),
+            probe: probes().map(|(wait, _)| after(wall_time(), wait.min(MAX_PROBE_STEP))).min(),
             stored_ahead: ahead.map(waits_until).min(),
         }
     }

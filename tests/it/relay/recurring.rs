@@ -9,7 +9,7 @@ use outbox_seaorm::{SeaOrmStore, StartOptions, start_with};
 use outbox_tests::{
     command::outbox,
     conformance::When,
-    database::{Backend, TestDatabase},
+    database::TestDatabase,
     events::NoteTaken,
     for_each_database, for_each_server,
     handed_over::announce,

@@ -1,5 +1,5 @@
 use outbox_core::{
-    DueTime, Envelope, HandlerError, MessageContext, Relay, Router, Scheduled, State,
+    DueTime, Envelope, HandlerError, MessageContext, Relay, RelayConfig, Router, Scheduled, State,
     testing::{MemoryStore, TestRelay},
 };
 use outbox_seaorm::{Outbox, OutboxTransaction, ScheduleChange, StartOptions, Tx, append};
@@ -190,4 +190,16 @@ async fn a_test_relay_calls_a_failing_handler_about_as_often_as_a_running_relay(
 
     let (expected, calls) = (of_running.calls().len(), of_test.calls().len());
     assert!(calls.abs_diff(expected) < expected / 4, "{calls} calls instead of about {expected}");
+}
+
+#[outbox_tests::test]
+async fn a_drain_needs_few_passes_for_each_probe_of_an_open_circuit() {
+    let (store, mails) = (MemoryStore::default(), Mails::default());
+    store.append_envelopes(&placed_many(30)).unwrap();
+    mails.set_outage(Some(|| HandlerError::transient("connection refused")));
+    let mut config = RelayConfig::default();
+    config.retry.max_attempts = 20;
+    let drained = TestRelay::new(store, mails.router().build().unwrap()).with_config(config).drain().await;
+    drained.assert_dead(30);
+    assert!(drained.passes < 3 * 30 * 20, "{} passes", drained.passes);
 }

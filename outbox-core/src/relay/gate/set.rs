@@ -48,12 +48,13 @@ impl Gates {
         gates
     }
 
-    /// Returns the time until the first circuit that holds back claims allows its next probe.
+    /// Returns the time until the next probe of each open circuit, and whether its rows are claimed before that.
     #[cfg(feature = "testing")]
-    pub(crate) fn until_probe(&self) -> Option<std::time::Duration> {
-        let until_due = |gate: &Gate| Some(gate.state.lock().breaker.circuit.as_ref()?.until_due());
-        let is_held = |gate: &&Gate| !gate.wants_rows() && !gate.state.lock().is_paused;
-        self.gates.iter().filter(is_held).filter_map(until_due).min()
+    pub(crate) fn probes(&self) -> impl Iterator<Item = (std::time::Duration, bool)> {
+        self.gates.iter().filter(|gate| !gate.state.lock().is_paused).filter_map(|gate| {
+            let wait = gate.state.lock().breaker.circuit.as_ref()?.until_due();
+            Some((wait, gate.wants_rows()))
+        })
     }
 
     /// Whether the postponed rows of any handler should be made due now.

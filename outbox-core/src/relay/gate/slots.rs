@@ -1,6 +1,6 @@
 //! The slots that limit how many rows of a table are handled concurrently.
 
-use std::{future::Future, sync::Arc, time::Instant};
+use std::{sync::Arc, time::Instant};
 use tokio::{
     sync::{Notify, OwnedSemaphorePermit, Semaphore},
     time::timeout_at,
