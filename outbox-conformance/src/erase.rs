@@ -160,7 +160,7 @@ pub async fn an_erasure_refuses_a_second_tenant_that_appears_while_it_waits(subj
         dispatched(subject, &[of("zeta")]).await;
         mark(subject, token, &rows, &Transition::Deleted, at(0)).await;
     };
-    let (refused, ()) = tokio::join!(subject.store().erase(&request).at(0), relay);
+    let (refused, ()) = tokio::join!(subject.store().erase(&request), relay);
     assert_matches!(refused, Err(OperateError::Ambiguous { .. }));
     assert_eq!(subject.rows().await.len(), 1);
 }

@@ -170,7 +170,7 @@ async fn each_sampled_request_leads_to_its_first_attempt() {
     let requests: Vec<_> = (0..64).map(|order| traces.request(|| placed(order)).1).collect();
     let fail_once = async |_: OrderPlaced, message: MessageContext| match message.attempt() {
         // With a delay of its own, no row is retried early, which would give its attempt back.
-        1 => Err(HandlerError::transient("not yet").retry_after(std::time::Duration::from_secs(1))),
+        1 => Err(HandlerError::transient("not yet").retry_after(Duration::from_secs(1))),
         _ => Ok(()),
     };
     let mut config = RelayConfig::default();
