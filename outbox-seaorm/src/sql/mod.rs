@@ -240,7 +240,7 @@ impl Dialect {
         self.fragments.iter().chain(SHARED_FRAGMENTS).find(|(known, _)| *known == word).map(|(_, text)| *text)
     }
 
-    /// The time `span` from now, by the database's clock unless a test pins it.
+    /// The time `span` from now, by the database's clock unless `now` is set.
     pub(crate) fn later(&self, now: Option<DateTime<Utc>>, span: Duration) -> Param {
         Param::Each(self.later, vec![self.at(now).with("span", self.span(span))])
     }
