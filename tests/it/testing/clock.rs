@@ -8,6 +8,7 @@ use outbox_tests::{
     entities::Order,
     events::{NoteTaken, OrderPlaced, placed, placed_many},
     for_each_database,
+    logins::Logins,
     subject::{Memory, Sql, Subject},
     test_clock::{self, DAY, Mails, reminder},
 };
@@ -48,6 +49,7 @@ on_each_store! {
 for_each_database! {
     saves_and_handlers_store_their_events_at_the_time_of_the_test,
     a_drain_reads_all_rows_only_once,
+    a_restricted_login_saves_in_a_pass_while_the_clock_is_unmoved on [postgres, mysql], // SQLite has no logins.
 }
 
 fn accepting() -> Router {
@@ -92,6 +94,23 @@ async fn saves_and_handlers_store_their_events_at_the_time_of_the_test(database:
     let mut days: Vec<_> = rows.iter().map(|row| (row.available_at - start).num_days()).collect();
     days.sort_unstable();
     assert_eq!(days, [0, 0, 1, 2, 3, 4, 5]);
+}
+
+async fn a_restricted_login_saves_in_a_pass_while_the_clock_is_unmoved(database: &TestDatabase) {
+    async fn note(_: OrderPlaced, State(db): State<DatabaseConnection>) -> Result<(), HandlerError> {
+        OutboxTransaction::run(&db, async |tx| append(tx, NoteTaken { text: String::new() }).await).await?;
+        Ok(())
+    }
+
+    let (subject, logins) = (Sql::new(database), Logins::create(database).await);
+    let producer = logins.connect("producer").await;
+    let router = Router::builder().state(producer.clone()).on("tests.note", note).ignore::<NoteTaken>();
+    subject.append(&[placed(1)]).await;
+    let drained = TestRelay::new(subject.store().clone(), router.build().unwrap()).drain_due().await;
+    drained.assert_all_dispatched();
+    assert_eq!(drained.report.dispatched, 2);
+    producer.close().await.unwrap();
+    logins.drop().await;
 }
 
 async fn a_drain_reads_all_rows_only_once(database: &TestDatabase) {
