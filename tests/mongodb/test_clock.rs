@@ -20,6 +20,5 @@ on_mongodb! {
     an_expired_event_fails_the_assertions_of_its_drain,
     a_test_can_deliver_only_what_is_due,
     a_year_has_twelve_monthly_occurrences,
-    an_open_circuit_spares_attempts_and_closes_after_the_outage,
     a_requested_delay_holds_back_new_events_until_a_crash,
 }

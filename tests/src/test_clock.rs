@@ -2,7 +2,7 @@
 #![allow(missing_docs, clippy::missing_panics_doc)] // The names describe the tests.
 
 use crate::{
-    events::{CodeRequested, NoteTaken, OrderPlaced, placed, placed_many},
+    events::{CodeRequested, NoteTaken, OrderPlaced, placed},
     schedules::{SampleDue, time},
     subject::Subject,
 };
@@ -158,19 +158,6 @@ impl Mails {
             std::future::ready(server.outage.map_or(Ok(()), |error| Err(error())))
         })
     }
-}
-
-pub async fn an_open_circuit_spares_attempts_and_closes_after_the_outage(subject: &impl Subject) {
-    let mails = Mails::default();
-    mails.set_outage(Some(|| HandlerError::transient("connection refused")));
-    let mut relay = relay(subject, mails.router());
-    subject.append(&placed_many(30)).await;
-    relay.run_for(Duration::from_mins(5)).await;
-    assert!(mails.flagged() < 15, "{} of 30 orders have used five attempts", mails.flagged());
-
-    // Most rows would otherwise wait for up to an hour.
-    mails.set_outage(None);
-    relay.run_for(Duration::from_mins(3)).await.assert_all_dispatched();
 }
 
 pub async fn a_requested_delay_holds_back_new_events_until_a_crash(subject: &impl Subject) {

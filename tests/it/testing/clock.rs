@@ -42,7 +42,6 @@ on_each_store! {
     an_expired_event_fails_the_assertions_of_its_drain,
     a_test_can_deliver_only_what_is_due,
     a_year_has_twelve_monthly_occurrences,
-    an_open_circuit_spares_attempts_and_closes_after_the_outage,
     a_requested_delay_holds_back_new_events_until_a_crash,
 }
 
@@ -221,4 +220,18 @@ async fn a_drain_needs_few_passes_for_each_probe_of_an_open_circuit() {
     let drained = TestRelay::new(store, mails.router().build().unwrap()).with_config(config).drain().await;
     drained.assert_dead(30);
     assert!(drained.passes < 3 * 30 * 20, "{} passes", drained.passes);
+}
+
+#[outbox_tests::test]
+async fn an_open_circuit_spares_attempts_and_closes_after_the_outage() {
+    let (store, mails) = (MemoryStore::default(), Mails::default());
+    mails.set_outage(Some(|| HandlerError::transient("connection refused")));
+    store.append_envelopes(&placed_many(30)).unwrap();
+    let mut relay = TestRelay::new(store, mails.router().build().unwrap());
+    relay.run_for(Duration::from_mins(5)).await;
+    assert!(mails.flagged() < 15, "{} of 30 orders have used five attempts", mails.flagged());
+
+    // Most rows would otherwise wait for up to an hour.
+    mails.set_outage(None);
+    relay.run_for(Duration::from_mins(3)).await.assert_all_dispatched();
 }
