@@ -137,10 +137,7 @@ postgres() {
 
 mongodb() {
   # libfaketime, which sets a router's clock ahead, deadlocks with the allocator of MongoDB 8 at the start.
-  export OUTBOX_TEST_ROUTER_SKEW=''
-  # With less, its transactions of some hundred rows have timed out beside the other tests.
-  export OUTBOX_TEST_MONGODB_CACHE_GB=1
-  scripts/servers/with.sh mongodb 8 scripts/test.sh mongodb "$@"
+  OUTBOX_TEST_ROUTER_SKEW='' scripts/servers/with.sh mongodb 8 scripts/test.sh mongodb "$@"
 }
 
 rabbitmq() {

@@ -64,7 +64,7 @@ prepare_mongodb() {
 mongodb_settings() {
   [ -n "${OWN_STANDALONE:-}" ] || echo --replSet "${OWN_SET:-outbox}"
   # Dropped collections keep their files for as long as old snapshots are kept.
-  echo --wiredTigerCacheSizeGB "${OUTBOX_TEST_MONGODB_CACHE_GB:-0.25}" --oplogSize 100 --setParameter minSnapshotHistoryWindowInSeconds=5 \
+  echo --wiredTigerCacheSizeGB 0.25 --oplogSize 100 --setParameter minSnapshotHistoryWindowInSeconds=5 \
     --setParameter diagnosticDataCollectionEnabled=false --quiet
   own_settings 127.0.0.1 | sed "s|{key}|${directory:-}/key|"
 }
