@@ -141,29 +141,6 @@ pub async fn deliveries_of_a_purged_event_hide_no_new_event_with_its_id(subject:
     assert_eq!(state, EffectState::Uncertain, "a call without a record needs consent under the other id");
 }
 
-pub async fn a_hand_over_follows_what_a_first_try_has_done(subject: &impl Subject) {
-    open_queues(subject).await;
-    subject.append(&[of_key(1), of_key(2)]).await;
-    let (token, rows) = claim_events(subject, 1, 0).await;
-    let progress = Progress::from([(MAIL.to_owned(), HandlerState::Done)]);
-    let done = Transition::Wait { delay: Duration::ZERO, outcome: AttemptOutcome::new(progress, vec![]) };
-    mark(subject, token, &rows, &done, at(0)).await;
-    let (token, rows) = claim_events(subject, 9, 1).await;
-    let error = "no answer".to_owned();
-    let then = Box::new(Transition::Dispatched);
-    let uncertain = Transition::Uncertain { handler: SMS.to_owned(), error, then };
-    mark(subject, token, &rows[..1], &handing(&[MAIL, SMS], uncertain), at(1)).await;
-    mark(subject, token, &rows[1..], &handing(&[MAIL, SMS], Transition::Dispatched), at(1)).await;
-    let mail = claim_queue(subject, MAIL, 2).await.1;
-    let sms = claim_queue(subject, SMS, 2).await.1;
-    assert_eq!((orders(&mail), orders(&sms)), (vec![2], vec![1, 2]));
-    let states: Vec<_> = mail.iter().chain(&sms).map(|row| row.progress.values().next().copied()).collect();
-    assert_eq!(states, [None, Some(HandlerState::Refused), None]);
-    let stored = subject.store().all_deliveries().await.unwrap();
-    let errors: Vec<_> = stored.into_iter().filter_map(|row| row.last_error).collect();
-    assert_eq!(errors, [(ErrorClass::Uncertain, "no answer".to_owned())]);
-}
-
 pub async fn a_hand_over_is_part_of_the_mark_and_needs_the_lease(subject: &impl Subject) {
     open_queues(subject).await;
     let event = of_key(1);

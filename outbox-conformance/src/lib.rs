@@ -35,6 +35,7 @@ pub mod catch_up;
 pub mod claim;
 pub mod control;
 pub mod deliveries;
+pub mod direct_calls;
 pub mod due;
 pub mod effects;
 pub mod erase;

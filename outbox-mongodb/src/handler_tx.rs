@@ -2,7 +2,7 @@
 
 use crate::{
     db::{Db, Name, Update, back_off_after_conflict},
-    rows::{Fields, binary, by_ids, dispatched, ids, progress_entry},
+    rows::{Fields, binary, by_ids, ids, progress_entry},
     save::{OpenTransaction, SaveError, Transaction},
     store::MongoStore,
 };
@@ -10,7 +10,7 @@ use mongodb::bson::doc;
 use outbox_core::{
     BatchArgument, Call, FromMessage, HandlerError, Requirement, RowId, StoreError,
     operate::HandlerState,
-    spi::{Dispatch, Finish, HandledRow, HandlerFuture, Verdicts, delivery::Table},
+    spi::{Finish, HandledRow, HandlerFuture, Verdicts, delivery::Table},
 };
 use std::{fmt, pin::Pin, sync::Arc};
 use tokio::sync::OnceCell;
@@ -76,7 +76,7 @@ impl FromMessage for Tx {
     }
 
     fn requires() -> Vec<Requirement> {
-        vec![Requirement::state::<MongoStore>().for_transaction()]
+        vec![Requirement::state::<MongoStore>().for_transaction().with_snapshot()]
     }
 }
 
@@ -127,7 +127,6 @@ impl CallState {
         // If the result is unknown, the row is retried, and its stored progress determines whether the
         // handler runs again.
         open.commit().await?;
-        handled.dispatch.iter().for_each(Dispatch::set_stored);
         Ok(())
     }
 }
@@ -156,8 +155,7 @@ async fn store_progress(tx: &Db, handled: &HandledRow) -> Result<bool, StoreErro
     let count = rows.len() as u64;
     let filter = doc! { "_id": { "$in": ids(rows) }, "lease.token": binary(handled.token.0), "progress.handler": { "$ne": id } };
     let done = doc! { "$push": { "progress": progress_entry(id, HandlerState::Done) } };
-    let change = if handled.dispatch.is_some() { dispatched(None) } else { done };
-    Ok(tx.update(Name::Rows(table), vec![Update::many(filter, change).by_id()]).await? == count)
+    Ok(tx.update(Name::Rows(table), vec![Update::many(filter, done).by_id()]).await? == count)
 }
 
 /// Returns whether the handler's success is already stored under the row's current lease, by an earlier commit whose

@@ -8,7 +8,7 @@ use outbox_core::{
     spi::{
         Announcement, Canceller, ClaimRequest, Claimed, Control, Mark, MarkReport, Origin, OutboxName,
         PermitRequest, Permits, Recovery, RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport,
-        ScheduleAdvance, ScheduleCursors, States,
+        ScheduleAdvance, ScheduleCursors, States, UnfinishedRow,
     },
 };
 use std::{
@@ -325,8 +325,8 @@ impl<S: OutboxStore> OutboxStore for Interposed<S> {
         self.store.has_archive()
     }
 
-    async fn unfinished_rows(&self, message: MessageId) -> Result<Vec<(RowId, EventName)>, StoreError> {
-        self.store.unfinished_rows(message).await
+    async fn unfinished_rows(&self, messages: &[MessageId]) -> Result<Vec<UnfinishedRow>, StoreError> {
+        self.store.unfinished_rows(messages).await
     }
 
     async fn find(&self, id: MessageId) -> Result<Option<OutboxRow>, StoreError> {

@@ -20,11 +20,12 @@ use outbox_tests::{
     wait::until,
 };
 use sea_orm::TransactionTrait;
+use std::time::Duration;
 
 for_each_empty_database! {
     the_committed_data_of_deliveries_keeps_its_meaning,
     #[ignore = "needs the relay of a release"]
-    a_release_runs_batches_beside_first_tries_and_after_a_rollback,
+    a_release_runs_batches_beside_direct_calls_and_after_a_rollback,
     #[ignore = "needs the relay of a release"]
     workers_of_a_release_keep_events_for_a_handler_that_has_never_run,
     #[ignore = "needs the relay of a release"]
@@ -58,16 +59,21 @@ impl Site<'_> {
         event
     }
 
-    /// Copies an event, and writes the mark of a relay that stops right after an uncertain first try of it.
-    async fn store_uncertain_first_try(self) {
-        let routes = [self.copy_event(MessageId::new(), "uncertain").await.event_name()];
-        let (store, request) = (self.store(), ClaimRequest { routes: &routes, ..request(1) });
+    /// Copies an event of the first key, and writes the mark of a relay whose call of it is still running. Returns the mark of
+    /// that call's success.
+    async fn let_a_call_go(self) -> Mark {
+        let keys =
+            self.texts(&format!("SELECT ordering_key FROM {} ORDER BY id", self.table("outbox"))).await;
+        let event = self.copy_event(MessageId::new(), &keys[0]).await;
+        let (store, request) = (self.store(), ClaimRequest { routes: &[event.event_name()], ..request(1) });
         let id = store.claim_ordered(&request, BESIDE).await.unwrap().rows[0].id;
-        let (handler, error) = ("shop.ledger".to_owned(), "no answer".to_owned());
-        let handlers = vec![handler.clone()];
-        let then = Box::new(Transition::Uncertain { handler, error, then: Box::new(Transition::Dispatched) });
-        let transition = Transition::HandOver { handlers, then };
-        store.mark(&[Mark { id, token: request.token, transition, is_replay: false }]).await.unwrap();
+        let (handlers, then) = (vec!["shop.ledger".to_owned()], Box::new(Transition::Dispatched));
+        let leased = Transition::Leased { handlers: handlers.clone(), lease: Duration::from_hours(1), then };
+        let transition = Transition::HandOver { handlers, then: Box::new(leased) };
+        let mark = Mark { id, token: request.token, transition, is_replay: false };
+        store.mark(std::slice::from_ref(&mark)).await.unwrap();
+        let id = store.unfinished_rows(&[event.message_id]).await.unwrap()[0].id;
+        Mark { id, transition: Transition::Deleted, ..mark }
     }
 
     /// The labels that a handler was called with, in the order of each key.
@@ -124,7 +130,7 @@ async fn the_committed_data_of_deliveries_keeps_its_meaning(database: &TestDatab
     }
 }
 
-async fn a_release_runs_batches_beside_first_tries_and_after_a_rollback(database: &TestDatabase) {
+async fn a_release_runs_batches_beside_direct_calls_and_after_a_rollback(database: &TestDatabase) {
     let release = last_release();
     let site = Site::new(database, &format!("r{release}_")).await;
     site.run(release, "migrate").await.success();
@@ -133,10 +139,10 @@ async fn a_release_runs_batches_beside_first_tries_and_after_a_rollback(database
     let mut new = site.start(CURRENT, "serve-batches");
     let (keys, mut saved) = (["a", "b", "c"], 0);
     let kinds = format!(
-        "(SELECT DISTINCT handler FROM calls WHERE handler = 'first-try' OR (handler = 'ledger' AND relay = '{release}')) AS kinds"
+        "(SELECT DISTINCT handler FROM calls WHERE (handler = 'direct' AND relay <> '{release}') OR (handler = 'ledger' AND relay = '{release}')) AS kinds"
     );
     while saved < 12 || database.count(&kinds).await < 2 {
-        assert!(saved < 2_000, "there is no first try, or the release handles nothing");
+        assert!(saved < 2_000, "there is no direct call, or the release handles nothing");
         for key in keys {
             if saved % 2 == 0 { &mut old } else { &mut new }.save(&format!("{key}/{saved}")).await;
         }
@@ -146,12 +152,21 @@ async fn a_release_runs_batches_beside_first_tries_and_after_a_rollback(database
     new.stop().await;
     site.until_deliveries_wait(0).await;
     old.stop().await;
-    site.store_uncertain_first_try().await;
-    let old = site.start(release, "serve-batches");
+
+    // The release neither repeats nor overtakes a call that is running.
+    let success = site.let_a_call_go().await;
+    let mut old = site.start(release, "serve-batches");
+    for key in keys {
+        old.save(&format!("{key}/{saved}")).await;
+    }
+    site.until_live(0).await;
+    let is_held = async || site.deliveries("finished_at IS NULL").await.len() == 2;
+    until("only the call and the next event of its key are left", is_held).await;
+    assert_eq!(site.calls_of("ledger").await.len(), 3 * saved + 2);
+    assert_eq!(site.store().mark(&[success]).await.unwrap().marked, 1);
     site.until_deliveries_wait(0).await;
     old.stop().await;
-    assert_eq!(site.deliveries("status = 'dead' AND error_class = 'uncertain'").await.len(), 1);
-    let labels: Vec<_> = keys.iter().flat_map(|key| (0..saved).map(move |n| format!("{key}/{n}"))).collect();
+    let labels: Vec<_> = keys.iter().flat_map(|key| (0..=saved).map(move |n| format!("{key}/{n}"))).collect();
     for handler in ["book", "ledger"] {
         assert_eq!(site.calls_of(handler).await, labels, "{release}: {handler}");
     }

@@ -8,9 +8,14 @@ use crate::{
         cause::{self, Cause},
     },
     row::{ClaimedRow, LeaseToken},
+    tuning::COMMIT_MARGIN,
 };
 use chrono::{DateTime, Utc};
-use std::{collections::BTreeMap, sync::Arc, time::Instant};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, OnceLock},
+    time::Instant,
+};
 use tokio::sync::watch;
 
 /// The metadata of the message that is being handled. Cheap to clone.
@@ -50,6 +55,18 @@ pub(crate) struct ActiveLease {
     pub(crate) token: LeaseToken,
     /// When the lease ends, by this process's monotonic clock. Changes when the lease is renewed or lost.
     pub(crate) lease_ends: watch::Receiver<Instant>,
+    /// For a direct call, when its row stops waiting for it. That is known once the row's ordinary handlers have ended.
+    pub(crate) goes_at: Option<Arc<OnceLock<Instant>>>,
+}
+
+impl ActiveLease {
+    /// Whether the lease can have moved to a delivery by the time that a statement reaches the database.
+    pub(super) fn may_move(&self) -> bool {
+        self.goes_at
+            .as_ref()
+            .and_then(|at| at.get())
+            .is_some_and(|at| crate::clock::now() + COMMIT_MARGIN >= *at)
+    }
 }
 
 impl MessageContext {

@@ -15,8 +15,6 @@ const MAX_TIMEOUT: Duration = Duration::from_hours(24 * 36_500);
 #[derive(Clone, Debug)]
 pub struct Deadline {
     timeout: Duration,
-    /// The hard limit beyond which pauses don't extend the deadline.
-    latest: Option<Instant>,
     state: Arc<Mutex<Countdown>>,
 }
 
@@ -37,12 +35,7 @@ impl Deadline {
     pub(crate) fn after(timeout: Duration) -> Self {
         let timeout = timeout.min(MAX_TIMEOUT);
         let state = Countdown { at: now() + timeout, pauses: 0, paused_since: now() };
-        Self { timeout, latest: None, state: Arc::new(Mutex::new(state)) }
-    }
-
-    /// Limits the time of the call including its pauses, for a call that delays other handlers.
-    pub(crate) fn at_most(self, total: Duration) -> Self {
-        Self { latest: Some(now() + total), ..self }
+        Self { timeout, state: Arc::new(Mutex::new(state)) }
     }
 
     /// Returns the timeout of the call, which excludes pauses.
@@ -53,8 +46,7 @@ impl Deadline {
     /// Returns when the call times out. The instant moves later while the deadline is paused.
     pub(crate) fn at(&self) -> Instant {
         let state = self.state.lock();
-        let at = if state.pauses == 0 { state.at } else { state.at + (now() - state.paused_since) };
-        self.latest.map_or(at, |latest| latest.min(at))
+        if state.pauses == 0 { state.at } else { state.at + (now() - state.paused_since) }
     }
 
     /// Pauses the deadline. The caller has to limit the wait itself.
@@ -106,14 +98,5 @@ mod tests {
         drop(pauses);
         deadline.passed().await;
         assert_eq!(now() - started, 62 * SECOND);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_pause_does_not_exceed_the_total_time() {
-        let started = now();
-        let deadline = Deadline::after(2 * SECOND).at_most(9 * SECOND);
-        let _pause = deadline.pause();
-        assert!(timeout(60 * SECOND, deadline.passed()).await.is_ok());
-        assert_eq!(now() - started, 9 * SECOND);
     }
 }

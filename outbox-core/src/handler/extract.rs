@@ -86,7 +86,10 @@ impl Call {
         let row = self.context.row().id;
         let token = self.context.lease().token;
         let others = self.messages()[1..].iter().map(|message| message.row().id).collect();
-        HandledRow { row, others, token, handler: self.handler.clone(), dispatch: self.dispatch.clone() }
+        let may_move = self.messages().iter().any(|message| message.lease().may_move());
+        let moved = self.messages().iter().filter(|_| may_move).map(MessageContext::message_id).collect();
+        let dispatch = self.dispatch.clone().filter(|_| !may_move);
+        HandledRow { row, others, token, handler: self.handler.clone(), dispatch, moved }
     }
 
     /// The id of the handler.
@@ -223,12 +226,18 @@ pub struct Requirement {
     type_id: TypeId,
     pub(crate) type_name: &'static str,
     pub(crate) is_for_transaction: bool,
+    pub(crate) has_snapshot: bool,
 }
 
 impl Requirement {
     /// Requires the router to have a state of type `T`.
     pub fn state<T: 'static>() -> Self {
-        Self { type_id: TypeId::of::<T>(), type_name: type_name::<T>(), is_for_transaction: false }
+        Self {
+            type_id: TypeId::of::<T>(),
+            type_name: type_name::<T>(),
+            is_for_transaction: false,
+            has_snapshot: false,
+        }
     }
 
     /// Declares that the handler argument is a transaction, which commits the handler's changes together with the
@@ -237,6 +246,14 @@ impl Requirement {
     #[must_use]
     pub fn for_transaction(self) -> Self {
         Self { is_for_transaction: true, ..self }
+    }
+
+    /// Declares that the transaction can't see rows that are stored after it has begun. Its handler is then never called directly,
+    /// because it couldn't follow [`HandledRow::moved`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_snapshot(self) -> Self {
+        Self { has_snapshot: true, ..self }
     }
 
     /// Whether the required type is [`Step`], which the relay provides instead of the router.

@@ -1,7 +1,10 @@
 //! Work that follows the success of a handler, such as committing the transaction that it used.
 
 use super::{HandlerError, HandlerFuture};
-use crate::row::{LeaseToken, RowId};
+use crate::{
+    event::MessageId,
+    row::{LeaseToken, RowId},
+};
 use parking_lot::Mutex;
 use std::{
     any::Any,
@@ -51,6 +54,10 @@ pub struct HandledRow {
     /// `None`, the transaction records only that this handler has succeeded.
     #[doc(hidden)]
     pub dispatch: Option<Dispatch>,
+    /// The messages of all rows, if the call is so slow that the relay may have handed some over. The transaction then records the
+    /// success in each event that still has `token`, and afterwards in the handler's deliveries that have it. Otherwise it is empty.
+    #[doc(hidden)]
+    pub moved: Vec<MessageId>,
 }
 
 /// Permission for a handler's transaction to mark its rows as dispatched (finished for all handlers). A relay grants it

@@ -177,7 +177,7 @@ impl AttemptResult {
             }
             Transition::TooLate => Self::TooLate { event },
             Transition::Release => Self::Released { event },
-            Transition::HandOver { then, .. } | Transition::Uncertain { then, .. } => Self::of(row, then),
+            Transition::HandOver { then, .. } | Transition::Leased { then, .. } => Self::of(row, then),
         }
     }
 

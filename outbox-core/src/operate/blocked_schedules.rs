@@ -6,7 +6,7 @@ use crate::{
     router::recurring::occurrence_id,
     row::RowId,
     store::{
-        Control, Cursor, OutboxStore, ScheduleCursors, StoreError,
+        Control, Cursor, OutboxStore, ScheduleCursors, StoreError, UnfinishedRow,
         delivery::{event_type_of, split_queue_name},
     },
     tuning::HEARTBEAT_INTERVAL,
@@ -50,7 +50,9 @@ pub(crate) async fn blocked_schedules(
         if !control.schedules.values().any(|declared| declared.contains(&schedule)) {
             continue;
         }
-        for (row, stored) in store.unfinished_rows(occurrence_id(&schedule, due)).await? {
+        for UnfinishedRow { id: row, event: stored, .. } in
+            store.unfinished_rows(&[occurrence_id(&schedule, due)]).await?
+        {
             let event = EventName::stored(event_type_of(&stored.name).to_owned(), stored.version);
             let blocked =
                 |handler| BlockedSchedule { schedule: schedule.clone(), row, event: event.clone(), handler };

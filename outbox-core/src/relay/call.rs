@@ -10,9 +10,9 @@
 //! * A *slot* is one unit of the relay's `concurrency`. A row keeps its slot for all its handlers.
 //! * A row *begins* when the relay starts to renew its lease. Until then, it waits only until `begin_by`, so that it can
 //!   be released while the lease still holds.
-//! * A *first try* calls a batch handler with `Tx` before its events are handed over as deliveries (module `first_try`).
+//! * A *direct call* gives an event to an independent handler before it has a delivery (module `direct`).
 //! * A *verdict* is the report of a call's transaction on its rollback. It can reclassify the failure (`handler::Verdict`).
-//! * To *dispatch* a row is to finish it for all handlers. With a `Dispatch`, a first try's transaction writes that mark itself.
+//! * To *dispatch* a row is to finish it for all handlers. With a `Dispatch`, a direct batch's transaction writes that mark itself.
 //! * The *plan* determines which events a relay claims, and which handlers get a delivery instead of a call (`peers::Plan`).
 //!
 //! Nothing here changes the stored row. Results are recorded in the [`Row`], from which the module `run` decides its next
@@ -21,7 +21,7 @@
 mod batch;
 
 use super::{
-    gate::{Gate, Slot, Slots, Ticket},
+    gate::{CountedRows, Gate, Slot, Slots, Ticket},
     log::log_unanswered_call,
     once::{self, Next},
     rate_limit::take_permit,
@@ -35,7 +35,6 @@ use crate::{
     router::{Entry, age_limit::AgeBudget},
     row::last_error::mark_tenant,
     row::{ErrorClass, Failure},
-    tuning::SLOW_CALL_THRESHOLD,
 };
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::SemaphorePermit, time::Instant};
@@ -67,6 +66,7 @@ async fn call(
     slot: &mut Option<Slot>,
 ) -> Result<(), NotCalled> {
     let mut pending = PendingCall::new(shared, handler, rows);
+    let _counted = pending.count_rows();
     pending.check_expiry()?;
     pending.identify_tenant()?;
     pending.wait_for_turn().await?;
@@ -118,6 +118,12 @@ impl<'a> PendingCall<'a> {
         }
     }
 
+    /// Counts the rows towards the handler's pace, until the guard is dropped.
+    fn count_rows(&self) -> Option<CountedRows<'a>> {
+        let are_deliveries = self.first.task.claimed.id.is_delivery();
+        self.shared.gates.measures_pace().then(|| self.gate.pace.count(self.rows.len(), are_deliveries))
+    }
+
     /// Rejects an expired row, which has started only so that a handler can finish its step.
     fn check_expiry(&self) -> Result<(), NotCalled> {
         if self.first.task.claimed.is_too_late() && !self.entry.has_step {
@@ -159,8 +165,7 @@ impl<'a> PendingCall<'a> {
     /// Waits until the handler has fewer calls than its `max_running`. The call counts until the permit is dropped.
     async fn wait_for_max_running(&self) -> Result<Option<SemaphorePermit<'a>>, NotCalled> {
         let Some((_, running)) = &self.entry.running else { return Ok(None) };
-        let deadline =
-            if self.first.task.is_first_try { self.rows[0].begin_by } else { in_half_a_lease(self.shared) };
+        let deadline = in_half_a_lease(self.shared);
         // `acquire` fails only on a closed semaphore, and this one is never closed.
         self.slots.wait(deadline, running.acquire()).await.map(Result::ok).ok_or(NotCalled::Abandoned)
     }
@@ -204,18 +209,12 @@ fn in_half_a_lease(shared: &RelayShared) -> std::time::Instant {
     crate::clock::now() + shared.config.lease / 2
 }
 
-/// Records the results of a handler call in its rows, notifies the observers, and tracks slow or failed calls.
+/// Records the results of a handler call in its rows, notifies the observers, and tracks slow calls.
 fn finish(shared: &RelayShared, handler: usize, ticket: &Ticket, outcomes: Outcomes<'_>, took: Duration) {
     let entry = shared.router.entry(handler);
-    let gate = shared.gates.get(handler);
-    if entry.gets_first_tries {
-        let is_good =
-            took < SLOW_CALL_THRESHOLD && outcomes.first().is_some_and(|(_, result)| result.is_ok());
-        if is_good {
-            gate.degradation.record_good_call();
-        } else {
-            gate.degradation.record_bad_call(&entry.id);
-        }
+    if entry.allows_direct_calls() {
+        let is_ok = outcomes.first().is_some_and(|(_, result)| result.is_ok());
+        shared.gates.get(handler).pace.record_call(&entry.id, took, is_ok);
     }
 
     for (owned, result) in outcomes {
@@ -237,10 +236,9 @@ fn observe(
     shared.observers.notify(&Observed::Handled { handler, row: &owned.row.task.claimed, took, result });
 }
 
-/// Whether the rows are handled as a batch, whose failure can't be attributed to one row. A first try is a batch even
-/// with one row.
+/// Whether the rows are handled as a batch, whose failure can't be attributed to one row.
 fn is_batch(rows: &[OwnedRow]) -> bool {
-    rows.len() > 1 || rows[0].row.task.is_first_try
+    rows.len() > 1
 }
 
 /// Rows of a call with their results.

@@ -3,7 +3,7 @@
 use crate::row::{LeaseToken, RowId};
 use parking_lot::Mutex;
 use std::{
-    collections::HashMap,
+    collections::BTreeMap,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -12,18 +12,20 @@ use tokio::sync::watch;
 /// Identifies a lease by its row and the token of the claim.
 pub(crate) type LeaseKey = (RowId, LeaseToken);
 
+/// A lease, with the index of the handler if a direct call holds it.
+type Holder = (LeaseKey, Option<usize>);
+
 /// The leases of running rows. Clones share them.
 #[derive(Clone, Debug)]
 pub(crate) struct Leases {
-    held: Arc<Mutex<HashMap<LeaseKey, TrackedLease>>>,
+    held: Arc<Mutex<BTreeMap<Holder, TrackedLease>>>,
     lease: Duration,
 }
 
 #[derive(Debug)]
 struct TrackedLease {
     ends: watch::Sender<Instant>,
-    /// The number of [`HeldLease`] guards that keep this lease renewed. A row has several while batch handlers are
-    /// called for it: one for each call, and one for the row's unwritten result.
+    /// The number of [`HeldLease`] guards that keep this lease renewed. A row has two if its task can't be aborted.
     holders: usize,
 }
 
@@ -33,7 +35,14 @@ impl Leases {
     }
 
     /// Keeps a lease renewed until the returned guard is dropped. `ends` receives the expiry time after each renewal.
-    pub(crate) fn hold(&self, key: LeaseKey, ends: watch::Sender<Instant>) -> HeldLease {
+    /// `direct_call` is the handler, if the holder is a direct call.
+    pub(crate) fn hold(
+        &self,
+        key: LeaseKey,
+        direct_call: Option<usize>,
+        ends: watch::Sender<Instant>,
+    ) -> HeldLease {
+        let key = (key, direct_call);
         self.held.lock().entry(key).or_insert(TrackedLease { ends, holders: 0 }).holders += 1;
         HeldLease { leases: self.clone(), key }
     }
@@ -52,19 +61,25 @@ impl Leases {
         let soon = crate::clock::now() + self.lease * 2 / 3;
         let held = self.held.lock();
         let mut due: Vec<_> =
-            held.iter().filter(|(_, lease)| *lease.ends.borrow() <= soon).map(|(key, _)| *key).collect();
+            held.iter().filter(|(_, lease)| *lease.ends.borrow() <= soon).map(|((key, _), _)| *key).collect();
         due.sort_unstable_by_key(|(id, token)| (*token, *id));
+        due.dedup();
         due
     }
 
     /// Updates the expiry times after a renewal. They count from before the request, so they are never later than the
     /// database's. A lost lease expires immediately, which cancels its handler.
+    ///
+    /// A direct call isn't cancelled here, because the event also loses its lease when that moves to the call's delivery.
     pub(crate) fn apply_renewal(&self, keys: &[LeaseKey], lost: &[LeaseKey], requested_at: Instant) {
         let held = self.held.lock();
         for key in keys {
-            let ends = if lost.contains(key) { crate::clock::now() } else { requested_at + self.lease };
-            if let Some(lease) = held.get(key) {
-                lease.ends.send_replace(ends);
+            for ((_, direct_call), lease) in held.range((*key, None)..=(*key, Some(usize::MAX))) {
+                if !lost.contains(key) {
+                    lease.ends.send_replace(requested_at + self.lease);
+                } else if direct_call.is_none() {
+                    lease.ends.send_replace(crate::clock::now());
+                }
             }
         }
     }
@@ -74,7 +89,7 @@ impl Leases {
 #[derive(Debug)]
 pub(crate) struct HeldLease {
     leases: Leases,
-    key: LeaseKey,
+    key: Holder,
 }
 
 impl Drop for HeldLease {
@@ -100,9 +115,9 @@ mod tests {
         let key = |id| (RowId(id), LeaseToken::new());
         let (fresh, old) = (key(1), key(2));
         let (sender, _fresh_ends) = watch::channel(now + LEASE);
-        let _fresh = leases.hold(fresh, sender);
+        let _fresh = leases.hold(fresh, None, sender);
         let (sender, ends) = watch::channel(now + LEASE / 2);
-        let held = leases.hold(old, sender);
+        let held = leases.hold(old, None, sender);
         assert_eq!(leases.due(), [old]);
         leases.apply_renewal(&[old], &[], now);
         assert_eq!((leases.due(), *ends.borrow()), (vec![], now + LEASE));

@@ -64,7 +64,7 @@ pub(crate) fn log_transition(row: &ClaimedRow, transition: &Transition) {
     let event = || row.envelope.event_name();
     match transition {
         Transition::Dispatched | Transition::Deleted | Transition::Release => {}
-        Transition::HandOver { then, .. } | Transition::Uncertain { then, .. } => log_transition(row, then),
+        Transition::HandOver { then, .. } | Transition::Leased { then, .. } => log_transition(row, then),
         Transition::TooLate => {
             log!(info, id, %message_id, event = %event(), "an event was given up, because its `give_up_after` was over");
         }

@@ -9,7 +9,9 @@
 //! A row's lease is renewed while its mark is queued or being written, so a slow database repeats no call. The renewals end when a write
 //! fails, so that a relay which can't write marks keeps no row from the others.
 
-use super::{gate::WaitTarget, leases::HeldLease, log::log_failure, run_order::RunOrder, wake::Freed};
+use super::{
+    gate::WaitTarget, leases::HeldLease, log::log_failure, row::TaskMessage, run_order::RunOrder, wake::Freed,
+};
 use crate::{
     observe::AttemptResult,
     origin::{Origin, log},
@@ -26,6 +28,7 @@ use std::{
     sync::Arc,
 };
 use tokio::{
+    sync::mpsc::UnboundedSender,
     task::{Id, JoinSet},
     time::Instant,
 };
@@ -51,6 +54,19 @@ pub(super) struct PendingMark {
     pub(super) may_wait: bool,
     /// The guard that keeps the row's lease renewed. `None` after a failed write, and for a row that got no task.
     pub(super) lease: Option<HeldLease>,
+    /// Whether a handler's transaction has written this mark.
+    pub(super) is_written: bool,
+    /// Set if the mark has leased deliveries.
+    pub(super) notice: Option<MarkNotice>,
+}
+
+/// A guard that tells the loop when the mark of the row with this number was written or given up.
+pub(super) struct MarkNotice(pub(super) u64, pub(super) UnboundedSender<TaskMessage>);
+
+impl Drop for MarkNotice {
+    fn drop(&mut self) {
+        drop(self.1.send(TaskMessage::Marked(self.0)));
+    }
 }
 
 impl PendingMark {
@@ -65,6 +81,8 @@ impl PendingMark {
             awaited: Vec::new(),
             may_wait: false,
             lease: None,
+            is_written: false,
+            notice: None,
         }
     }
 
@@ -81,10 +99,6 @@ impl PendingMark {
 
     pub(super) fn transition(&self) -> &Transition {
         &self.mark.transition
-    }
-
-    pub(super) fn transition_mut(&mut self) -> &mut Transition {
-        &mut self.mark.transition
     }
 
     /// Records that a commit with an unknown outcome may already have written this mark.
@@ -166,14 +180,10 @@ pub(crate) struct WriteOutcome {
 }
 
 impl WriteOutcome {
-    /// Builds the result for marks that were stored by the transactions of their handlers.
-    pub(super) fn by_handlers(marks: Vec<PendingMark>) -> Self {
-        let frees = freed_by(&marks);
-        Self {
-            frees,
-            results: marks.into_iter().filter_map(|pending| pending.result).collect(),
-            ..Self::default()
-        }
+    /// Builds the result for a mark that a handler's transaction has stored.
+    pub(super) fn by_handler(mark: PendingMark) -> Self {
+        let frees = freed_by(std::slice::from_ref(&mark));
+        Self { frees, results: Vec::from_iter(mark.result), ..Self::default() }
     }
 }
 

@@ -7,8 +7,9 @@
 //! 3. `start`: split them into *runs*, each with the rows of one ordering key, and spawn their tasks (`in_flight`);
 //! 4. `run`: handle the rows of a run one after the other, until one isn't dispatched;
 //! 5. `call`: take the row through the `gate` of each of its handlers, and call that handler;
-//! 6. `mark`: write the results, in the order of each run. Before a mark hands a row over to a batch handler, the handler
-//!    can get a `first_try`.
+//! 6. `mark`: write the results, in the order of each run.
+//!
+//! Independent handlers take steps 4 and 5 in tasks of their own: with a `direct` call, or later with a delivery.
 //!
 //! [`Relay::run`] claims again while handlers run. [`Relay::pass`] makes one claim, and finishes it. Alongside the
 //! loop, `upkeep` renews leases and purges old rows, and `peers` coordinates with other relays which of them gets an
@@ -19,7 +20,7 @@ mod call;
 mod claim;
 mod config;
 mod destinations;
-mod first_try;
+mod direct;
 mod gate;
 mod health;
 mod idle_check;

@@ -48,7 +48,7 @@ impl PassReport {
             Transition::Dead(_) => &mut self.dead,
             Transition::TooLate => &mut self.too_late,
             Transition::Release => &mut self.released,
-            Transition::HandOver { then, .. } | Transition::Uncertain { then, .. } => {
+            Transition::HandOver { then, .. } | Transition::Leased { then, .. } => {
                 return self.count_transition(then);
             }
         };

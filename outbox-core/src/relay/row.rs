@@ -15,10 +15,14 @@ use crate::{
         ClaimedRow, ErrorClass, FailedAttempt, Failure, HandlerReport, LeaseToken, NOT_CALLED, Transition,
         decide,
     },
-    tuning::{MAX_FIRST_TRY_TIME, MIN_ASK_INTERVAL},
+    tuning::MIN_ASK_INTERVAL,
 };
 use parking_lot::{Mutex, MutexGuard};
-use std::{collections::VecDeque, sync::Arc, time::Instant};
+use std::{
+    collections::VecDeque,
+    sync::{Arc, OnceLock},
+    time::{Duration, Instant},
+};
 use tokio::sync::{mpsc::UnboundedSender, watch};
 
 /// The claimed rows of one ordering key, in their order, or one row without a key.
@@ -49,6 +53,7 @@ pub(super) struct Row {
 }
 
 /// A claimed row, with the handlers to call and the handlers that get a delivery instead.
+#[derive(Clone)]
 pub(super) struct RowTask {
     /// The row that the store returned. For a delivery, the event name and the ordering key are those of the original
     /// event.
@@ -60,10 +65,30 @@ pub(super) struct RowTask {
     pub(super) delivery_of: Option<String>,
     /// The ids of the handlers that get a delivery when the row is marked.
     pub(super) hand_over: Vec<String>,
-    /// Whether one of those handlers has to wait for a catch-up, so that the row gets no first try.
-    pub(super) awaits_catch_up: bool,
-    /// Whether this is a first try, whose failure doesn't count as an attempt.
-    pub(super) is_first_try: bool,
+    /// Those of them that are called directly first, as indexes into the router.
+    pub(super) direct_handlers: Vec<usize>,
+    /// Set if this isn't a stored row, but a direct call. `claimed` is then its event.
+    pub(super) direct: Option<Direct>,
+}
+
+/// What a direct call knows about the row of its event.
+#[derive(Clone)]
+pub(super) struct Direct {
+    /// When the row stops waiting for the call. It is set when the row's ordinary handlers have ended.
+    pub(super) goes_at: Arc<OnceLock<Instant>>,
+    /// Whether the row is dispatched once its ordinary handlers and this call have succeeded.
+    pub(super) completes_row: bool,
+}
+
+/// How far a direct call has got.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum DirectState {
+    Waiting,
+    Running,
+    Succeeded,
+    Failed,
+    /// It has ended without a result of its handler.
+    NotCalled,
 }
 
 impl RowTask {
@@ -81,6 +106,7 @@ impl RowTask {
 
 /// The results of a row's handlers so far.
 #[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "the task and the loop set them independently")]
 pub(super) struct Results {
     pub(super) reports: Vec<HandlerReport>,
     /// Whether a handler call for the row is in progress.
@@ -93,6 +119,10 @@ pub(super) struct Results {
     pub(super) dispatch: Option<Dispatch>,
     /// Whether the reports include each unfinished call of a step.
     pub(super) are_calls_checked: bool,
+    /// Whether the row's task is done with it.
+    pub(super) has_ended: bool,
+    /// Whether a direct call has begun. `Some(false)` if it no longer may, because its handler gets a pending delivery.
+    pub(super) has_begun: Option<bool>,
 }
 
 impl Row {
@@ -103,7 +133,8 @@ impl Row {
 
     /// Keeps the row's lease renewed until the returned guard is dropped.
     pub(super) fn hold_lease(&self, shared: &RelayShared) -> HeldLease {
-        shared.leases.hold((self.task.claimed.id, self.task.token), self.lease_ends.clone())
+        let direct_call = self.task.direct.as_ref().map(|_| self.task.handlers[0]);
+        shared.leases.hold((self.task.claimed.id, self.task.token), direct_call, self.lease_ends.clone())
     }
 
     /// Records the result of a handler. If `handler` is `None`, the result applies to all handlers that have no result
@@ -150,9 +181,54 @@ impl Row {
         }
         transition
     }
+
+    /// Decides the next state of a row that its task dropped without a transition. The results of finished handlers are
+    /// kept.
+    pub(super) fn decide_for_task(&self, shared: &RelayShared) -> Transition {
+        let failure = if !self.results().is_calling {
+            not_started()
+        } else if let Some(interrupted) = &mut *shared.interrupted.lock() {
+            *interrupted += 1;
+            let failure = Failure::new(ErrorClass::Interrupted, "the relay stopped before the handler ended");
+            // The event didn't cause this failure, so it needs no backoff.
+            Failure { retry_after: Some(Duration::ZERO), ..failure }
+        } else {
+            Failure::new(ErrorClass::Panic, "the task of the row ended without a report")
+        };
+        if self.task.handlers.is_empty() {
+            return Transition::Release;
+        }
+        self.report(None, Err(failure));
+        self.decide(shared)
+    }
 }
 
 impl Results {
+    /// The result of a direct call's handler, if it has one.
+    fn is_ok(&self) -> Option<bool> {
+        // This holds even if a layer called the handler again after the commit, and that call failed.
+        if self.dispatch.as_ref().is_some_and(Dispatch::is_stored) {
+            return Some(true);
+        }
+        self.reports.first().filter(|report| report.handler.is_some()).map(|report| report.result.is_ok())
+    }
+
+    pub(super) fn direct_state(&self) -> DirectState {
+        match self.is_ok() {
+            _ if !self.has_ended && self.has_begun == Some(true) => DirectState::Running,
+            _ if !self.has_ended => DirectState::Waiting,
+            Some(true) => DirectState::Succeeded,
+            None if !self.is_calling => DirectState::NotCalled,
+            _ => DirectState::Failed,
+        }
+    }
+
+    /// Returns the state of a direct call whose row stops waiting for it. If the call hasn't begun, it never does.
+    pub(super) fn let_go(&mut self) -> DirectState {
+        self.has_begun.get_or_insert(false);
+        self.direct_state()
+    }
+
     /// Adds the last report to the history if it is an `unavailable` failure. Call it only after a call of the handler,
     /// because a row that an open circuit rejects gets the same class.
     pub(super) fn record_if_unavailable(&mut self) {
@@ -182,6 +258,38 @@ pub(super) enum TaskMessage {
     Ended(u64, Option<Transition>, Option<HeldLease>),
     /// A request to handle the rows of one ordering key in a separate task, after their batch has failed.
     SpawnRun(Run),
+    /// This direct call has ended.
+    CallEnded(Arc<Row>),
+    /// The mark of the row with this number, which has leased deliveries, was written or given up.
+    Marked(u64),
+}
+
+/// A row whose next state is decided.
+pub(super) struct EndedRow {
+    pub(super) row: Arc<Row>,
+    pub(super) transition: Transition,
+    pub(super) lease: Option<HeldLease>,
+    pub(super) direct: DirectResults,
+}
+
+/// What has become of a row's direct calls.
+#[derive(Default)]
+pub(super) struct DirectResults {
+    /// The ids of the handlers that need no delivery.
+    pub(super) succeeded: Vec<Arc<str>>,
+    /// The ids of the handlers whose deliveries are stored under this relay's lease.
+    pub(super) leased: Vec<String>,
+    /// The permission that a handler's transaction had to mark the row.
+    pub(super) dispatch: Option<Dispatch>,
+}
+
+impl EndedRow {
+    /// Ends the leased delivery of a direct call.
+    pub(super) fn of_delivery(row: Row, lease: Option<HeldLease>, shared: &RelayShared) -> Self {
+        let has_result = !row.results().reports.is_empty();
+        let transition = if has_result { row.decide(shared) } else { row.decide_for_task(shared) };
+        Self { row: Arc::new(row), transition, lease, direct: DirectResults::default() }
+    }
 }
 
 /// The conditions under which a row can share a handler call with other rows.
@@ -230,19 +338,17 @@ impl OwnedRow {
             );
             return false;
         }
+        // The loop holds the lease of a direct call, because it may move to a delivery.
+        if self.row.task.direct.is_some() {
+            return *self.row.results().has_begun.get_or_insert(true);
+        }
         self.lease.get_or_insert_with(|| self.row.hold_lease(shared));
         true
     }
 
-    /// The deadline of a call that starts now.
-    pub(super) fn deadline(&self, shared: &RelayShared, handler: &Entry) -> Deadline {
-        let deadline = Deadline::after(handler.timeout.unwrap_or(shared.config.handler_timeout));
-        if self.row.task.is_first_try { deadline.at_most(MAX_FIRST_TRY_TIME) } else { deadline }
-    }
-
     /// Builds the context for a handler call that starts now.
     pub(super) fn message(&self, shared: &RelayShared, handler: &Entry) -> MessageContext {
-        self.message_until(self.deadline(shared, handler), shared, handler)
+        self.message_until(shared.deadline(handler), shared, handler)
     }
 
     /// Builds the context for a handler call with the given deadline. The messages of a batch share their deadline.
@@ -252,8 +358,9 @@ impl OwnedRow {
         shared: &RelayShared,
         handler: &Entry,
     ) -> MessageContext {
-        let RowTask { claimed, token, .. } = &self.row.task;
-        let lease = ActiveLease { token: *token, lease_ends: self.row.lease_ends.subscribe() };
+        let RowTask { claimed, token, direct, .. } = &self.row.task;
+        let goes_at = direct.as_ref().map(|direct| direct.goes_at.clone());
+        let lease = ActiveLease { token: *token, lease_ends: self.row.lease_ends.subscribe(), goes_at };
         MessageContext::new(
             claimed.clone(),
             handler.id.clone(),
@@ -277,17 +384,23 @@ impl OwnedRow {
     /// Ends the row with the transition that its handlers' results lead to. Returns whether it is dispatched, so that
     /// the next row of its key can begin.
     pub(super) fn end(mut self, shared: &RelayShared) -> bool {
+        // A direct call that has failed is decided as a delivery.
+        if self.row.task.direct.is_some() {
+            return self.row.results().is_ok() == Some(true);
+        }
         *self.transition.insert(self.row.decide(shared)) == Transition::Dispatched
     }
 }
 
 impl Drop for OwnedRow {
     fn drop(&mut self) {
+        let message = if self.row.task.direct.is_some() {
+            self.row.results().has_ended = true;
+            TaskMessage::CallEnded(self.row.clone())
+        } else {
+            TaskMessage::Ended(self.row.number, self.transition.take(), self.lease.take())
+        };
         // If the relay was dropped, the row is recovered when its lease expires.
-        drop(self.to_loop.send(TaskMessage::Ended(
-            self.row.number,
-            self.transition.take(),
-            self.lease.take(),
-        )));
+        drop(self.to_loop.send(message));
     }
 }

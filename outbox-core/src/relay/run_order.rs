@@ -1,4 +1,4 @@
-//! The state that keeps the marks and the first tries of a run in order.
+//! The state that keeps the marks of a run in order.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 
@@ -8,8 +8,6 @@ pub(super) struct RunOrder {
     /// Whether marks of the run are being written, or are blocked by a row lock.
     is_writing: AtomicBool,
     is_broken: AtomicBool,
-    /// Whether a row of the run is handed over to a batch handler. Later rows must not overtake it with a first try.
-    has_deliveries: AtomicBool,
     /// How many of the run's first rows were marked as dispatched by batch handlers' transactions.
     committed: AtomicU64,
 }
@@ -30,14 +28,6 @@ impl RunOrder {
 
     pub(super) fn set_broken(&self) {
         self.is_broken.store(true, SeqCst);
-    }
-
-    pub(super) fn has_deliveries(&self) -> bool {
-        self.has_deliveries.load(SeqCst)
-    }
-
-    pub(super) fn set_has_deliveries(&self) {
-        self.has_deliveries.store(true, SeqCst);
     }
 
     pub(super) fn committed(&self) -> u64 {

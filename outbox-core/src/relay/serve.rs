@@ -22,6 +22,7 @@ use crate::{
     store::{Control, LOCK_TIMEOUT, OutboxStore, STORE_TIMEOUT, StoreErrorKind, with_time_limit},
     tuning::{CLEANUP_TIMEOUT, FINAL_WRITE_TIMEOUT, MAX_RISK_CHECK_DELAY, RISK_CHECK_TIMEOUT},
 };
+use parking_lot::Mutex;
 use std::{future::pending, sync::Arc, time::Duration};
 use tokio::{sync::watch, time::timeout};
 
@@ -180,6 +181,7 @@ impl Relay<dyn OutboxStore> {
             outage: OutageBackoff::default(),
             health: self.health.clone(),
             observers: self.observers.clone(),
+            interrupted: Mutex::default(),
             is_test,
         });
         match with_time_limit(LOCK_TIMEOUT, self.store.check_setup()).await {

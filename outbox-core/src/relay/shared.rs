@@ -5,13 +5,14 @@ use super::{
     outage::OutageBackoff,
 };
 use crate::{
-    handler::{Call, MessageContext},
+    handler::{Call, Deadline, MessageContext},
     observe::{Observed, Observers},
     router::{Entry, Router},
     row::{ClaimedRow, RetryPolicy},
     store::{OutboxStore, StoreError},
     tuning::{MAX_HELD_BATCHES, MAX_HELD_BATCHES_OF_ONE_WRITER},
 };
+use parking_lot::Mutex;
 use std::sync::Arc;
 
 /// The store, settings and state that the loop, the tasks and the background maintenance of a relay share.
@@ -26,6 +27,8 @@ pub(super) struct RelayShared {
     pub(super) outage: OutageBackoff,
     pub(super) health: RelayHealth,
     pub(super) observers: Observers,
+    /// The number of rows whose calls were aborted by a shutdown. `None` until the tasks are aborted.
+    pub(super) interrupted: Mutex<Option<usize>>,
     /// Whether this is a pass on the clock of a test.
     pub(super) is_test: bool,
 }
@@ -41,6 +44,11 @@ impl RelayShared {
     /// The most rows of a table that the relay holds during a backlog, as a multiple of `batch_size`.
     pub(super) fn max_held_batches(&self) -> usize {
         if self.store.claims_at_once() { MAX_HELD_BATCHES } else { MAX_HELD_BATCHES_OF_ONE_WRITER }
+    }
+
+    /// The deadline of a call that starts now.
+    pub(super) fn deadline(&self, handler: &Entry) -> Deadline {
+        Deadline::after(handler.timeout.unwrap_or(self.config.handler_timeout))
     }
 
     /// Creates a call of a handler. `batch` has all messages if the handler takes batches.

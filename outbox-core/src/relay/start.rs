@@ -8,7 +8,7 @@ use super::{
     gate::{Gates, Rank, Role},
     in_flight::{InFlight, NewRow},
     once::report_unfinished,
-    peers::{HandOvers, Peers},
+    peers::{Chosen, HandOvers, Peers},
     row::{RowTask, next_state},
     shared::RelayShared,
 };
@@ -39,11 +39,13 @@ pub(super) struct ClaimResponse {
     pub(super) token: LeaseToken,
     /// When the claim was sent.
     pub(super) sent_at: Instant,
+    /// Whether the claim is so large that more rows are probably waiting.
+    pub(super) do_rows_wait: bool,
 }
 
 /// Starts handling the rows of a claim. For rows that can't be started, a result is queued for writing immediately.
 pub(super) async fn start(peers: &Peers, in_flight: &mut InFlight, claim: ClaimResponse) {
-    let ClaimResponse { claimed, table, token, sent_at } = claim;
+    let ClaimResponse { claimed, table, token, sent_at, do_rows_wait } = claim;
     let shared = peers.shared();
     let plan = peers.plan_of(claimed.relays_version.as_deref()).await;
     observe(shared, &claimed, sent_at);
@@ -51,8 +53,10 @@ pub(super) async fn start(peers: &Peers, in_flight: &mut InFlight, claim: ClaimR
     let Claimed { rows, unreadable, .. } = claimed;
 
     // If the plan or the open deliveries can't be read, no row is started.
+    let may_call = in_flight.makes_direct_calls() && !rows.is_empty();
+    let direct = if may_call { shared.gates.called_directly(do_rows_wait) } else { Vec::new() };
     let mut hand_overs = match &plan {
-        Some(plan) => HandOvers::read(shared, plan, table, &rows).await,
+        Some(plan) => HandOvers::read(shared, plan, table, &rows, direct).await,
         None => None,
     };
 
@@ -70,15 +74,14 @@ pub(super) async fn start(peers: &Peers, in_flight: &mut InFlight, claim: ClaimR
         let delivery_of = if table == Table::Deliveries { take_handler(&mut row.envelope) } else { None };
         let misaddressed = peers.apply_receivers(plan.as_deref(), table, route, &mut row);
         let is_too_late = row.is_too_late();
-        let hand_over = match (&mut hand_overs, route) {
+        let Chosen { ids: hand_over, direct: direct_handlers } = match (&mut hand_overs, route) {
             (Some(hand_overs), Some(route)) if table == Table::Outbox && can_start && !is_too_late => {
                 hand_overs.take(route, &mut row)
             }
-            _ => Vec::new(),
+            _ => Chosen::default(),
         };
         let handlers = shared.router.pending(table, route, &row);
         let is_held = |id: &String| plan.as_ref().is_some_and(|plan| plan.is_held(id, &row.envelope));
-        let awaits_catch_up = hand_over.iter().any(is_held);
         let is_waiting = delivery_of.as_ref().is_some_and(is_held);
         let task = RowTask {
             claimed: Arc::new(row),
@@ -86,8 +89,8 @@ pub(super) async fn start(peers: &Peers, in_flight: &mut InFlight, claim: ClaimR
             handlers,
             delivery_of,
             hand_over,
-            awaits_catch_up,
-            is_first_try: false,
+            direct_handlers,
+            direct: None,
         };
         let outbox_route = plan.as_ref().zip(route).filter(|_| table == Table::Outbox);
         let others = outbox_route.map_or_default(|(plan, route)| &plan.hand_over[route][..]);

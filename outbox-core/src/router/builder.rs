@@ -277,7 +277,7 @@ impl RouterBuilder {
         for (entry, requirements) in &mut entries {
             entry.has_step = requirements.iter().any(Requirement::is_step);
             entry.has_transaction = requirements.iter().any(|requirement| requirement.is_for_transaction);
-            entry.gets_first_tries = entry.batch_size.is_some() && entry.has_transaction;
+            entry.has_snapshot = requirements.iter().any(|requirement| requirement.has_snapshot);
         }
         errors.extend(names::errors(&registered_events()));
         errors.extend(entries.iter().flat_map(|(entry, requirements)| {

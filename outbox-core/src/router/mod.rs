@@ -87,7 +87,7 @@ pub(crate) struct Entry {
     pub(crate) id: Arc<str>,
     /// The handler's current id in the source code, if it was renamed.
     name: Option<Arc<str>>,
-    is_independent: bool,
+    pub(crate) is_independent: bool,
     order_check: Option<Arc<destination_order::OrderCheck>>,
     location: CodeLocation,
     events: Vec<EventInfo>,
@@ -104,9 +104,8 @@ pub(crate) struct Entry {
     pub(crate) age_limit: Option<age_limit::AgeLimit>,
     /// Maximum number of events in one call, or `None` if the handler doesn't take batches.
     pub(crate) batch_size: Option<usize>,
-    /// Whether a relay may call the handler directly before it writes deliveries. True for batch handlers with a
-    /// transaction, because an abandoned call rolls back.
-    pub(crate) gets_first_tries: bool,
+    /// Whether the handler's transaction can't see rows that were stored after it began.
+    has_snapshot: bool,
     pub(crate) has_step: bool,
     pub(crate) has_transaction: bool,
     /// Whether a call counts towards the relay's `concurrency`.
@@ -133,12 +132,20 @@ impl Entry {
             tenant_of: None,
             age_limit: None,
             batch_size: None,
-            gets_first_tries: false,
+            has_snapshot: false,
             has_step: false,
             has_transaction: false,
             takes_slot: true,
             publication: None,
         }
+    }
+
+    /// Whether the handler is independent, and a relay may call it before it has a delivery. Steps, rates and tenants need the stored
+    /// row. A transaction with a snapshot couldn't commit after its call has let the row go.
+    pub(crate) fn allows_direct_calls(&self) -> bool {
+        let needs_row =
+            self.has_step || self.rate.is_some() || self.tenant_of.is_some() || self.age_limit.is_some();
+        self.is_independent && !needs_row && !self.has_snapshot
     }
 
     /// Returns the handler's id in the source code, which differs from the stored id after a rename.
@@ -283,13 +290,12 @@ impl Router {
     pub(crate) fn groups(&self, table: Table) -> (Vec<usize>, Vec<Vec<&Entry>>) {
         let routes = self.routes_in(table);
         let groups = routes.groups();
-        let called = |route: usize| {
-            let entries = routes.readers(route).iter().map(|handler| self.entry(*handler));
-            entries.filter(|entry| table == Table::Deliveries || !entry.is_independent).collect()
-        };
+        let handlers =
+            |route: usize| routes.readers(route).iter().map(|handler| self.entry(*handler)).collect();
         let count = groups.last().map_or(0, |last| last + 1);
-        let called = (0..count).map(|group| called(groups.partition_point(|other| *other < group))).collect();
-        (groups, called)
+        let handlers =
+            (0..count).map(|group| handlers(groups.partition_point(|other| *other < group))).collect();
+        (groups, handlers)
     }
 
     /// Returns the indexes of the publications and handlers that a row still needs. Publications come first.

@@ -128,42 +128,42 @@ pub enum Transition {
         /// The state change of the original row, in which the handlers that got a copy count as done.
         then: Box<Transition>,
     },
-    /// A part of a [`HandOver`](Self::HandOver) for a handler whose side effect may already have happened. The
-    /// handler's copy of the event is stored as rejected, with the error class `uncertain`. The relay that claims the
-    /// copy makes it a dead letter without calling the handler.
-    Uncertain {
-        /// The id of the handler.
-        handler: String,
-        /// The error text of the handler call whose side effect may have happened.
-        error: String,
-        /// The state change of the original row, from which the handler's copy is made.
+    /// A part of a [`HandOver`](Self::HandOver) for handlers that the relay has called already. Their copies are stored as if the
+    /// relay had claimed them once, with the row's token. A handler's leased copies of a key come before its pending ones.
+    Leased {
+        /// The ids of the handlers, which the hand-over lists too.
+        handlers: Vec<String>,
+        /// How long the leases of the copies last from now.
+        lease: Duration,
+        /// The state change of the original row.
         then: Box<Transition>,
     },
 }
 
 impl Transition {
-    /// Returns the transition of the row itself, unwrapping `HandOver` and `Uncertain`.
+    /// Returns the transition of the row itself, unwrapping `HandOver` and `Leased`.
     pub fn of_row(&self) -> &Self {
         match self {
-            Self::HandOver { then, .. } | Self::Uncertain { then, .. } => then.of_row(),
+            Self::HandOver { then, .. } | Self::Leased { then, .. } => then.of_row(),
             _ => self,
         }
     }
 
-    /// Returns the transition of the row itself mutably, unwrapping `HandOver` and `Uncertain`.
+    /// Returns the transition of the row itself mutably, unwrapping `HandOver` and `Leased`.
     pub fn of_row_mut(&mut self) -> &mut Self {
         match self {
-            Self::HandOver { then, .. } | Self::Uncertain { then, .. } => then.of_row_mut(),
+            Self::HandOver { then, .. } | Self::Leased { then, .. } => then.of_row_mut(),
             _ => self,
         }
     }
 
-    /// Returns the error text if this transition records that the side effect of handler `id` is
-    /// [uncertain](Self::Uncertain): it may or may not have happened.
-    pub fn uncertain(&self, id: &str) -> Option<&str> {
+    /// Returns how long the lease lasts, if the copy for handler `id` is [leased](Self::Leased).
+    pub fn lease_of(&self, id: &str) -> Option<Duration> {
         match self {
-            Self::Uncertain { handler, error, .. } if handler == id => Some(error),
-            Self::HandOver { then, .. } | Self::Uncertain { then, .. } => then.uncertain(id),
+            Self::HandOver { then, .. } => then.lease_of(id),
+            Self::Leased { handlers, lease, .. } => {
+                handlers.iter().any(|leased| leased == id).then_some(*lease)
+            }
             _ => None,
         }
     }
@@ -279,9 +279,9 @@ pub fn decide(row: &ClaimedRow, reports: &[HandlerReport], policy: &RetryPolicy,
     }
 }
 
-/// Adds an [uncertain](Transition::Uncertain) failure to `outcome` for a handler's copy of an event that was stored as
-/// already rejected. That happens only if a call before the copy was made may have had its side effect. The row's last
-/// error is kept, because it has the handler's own text.
+/// Adds an uncertain failure to `outcome` for a delivery that was stored as already rejected, because an earlier call may have had
+/// its effect. A catch-up stores such deliveries, and so does a relay of 0.2.0. The row's last error is kept, because it has the
+/// handler's own text.
 fn after_uncertain_try(outcome: AttemptOutcome, row: &ClaimedRow) -> AttemptOutcome {
     let refused = row.progress.iter().filter(|(_, state)| **state == HandlerState::Refused);
     let failed = refused.map(|(handler, _)| FailedAttempt {

@@ -94,8 +94,8 @@ pub struct Step {
     /// The first rows that were left out as [`Omission::Unrecorded`]. The job only counts them, because 0.2.0 lacks this reason, and
     /// has to read it too.
     pub(crate) unrecorded: Vec<RowId>,
-    /// The chosen events whose replaced delivery was uncertain. The store flags each new delivery with [`STILL_UNCERTAIN`], as for a
-    /// `Transition::Uncertain`, so that no call is repeated.
+    /// The chosen events whose replaced delivery was uncertain. The store flags each new delivery as rejected, with
+    /// [`STILL_UNCERTAIN`], so that no call is repeated.
     pub uncertain: BTreeSet<RowId>,
     /// A period in which the handler was paused without a break.
     paused: Option<Range<DateTime<Utc>>>,

@@ -43,7 +43,7 @@ pub use registry::{Ended, HandlerSets, Registry};
 pub(crate) use registry::{Evidence, RegisteredHandler, suggestion};
 pub use requests::{
     ClaimRequest, Claimed, Mark, MarkReport, Purge, PurgeReport, PurgeTarget, Renewal, RenewalReport,
-    RetryFailing, RetryReport,
+    RetryFailing, RetryReport, UnfinishedRow,
 };
 pub(crate) use schedules::{Cursor, DroppedOccurrences};
 pub use schedules::{ScheduleAdvance, ScheduleCursors};
@@ -295,12 +295,12 @@ pub trait OutboxStore: Send + Sync + 'static {
     /// The database's error.
     async fn schedule_cursors(&self) -> Result<ScheduleCursors, StoreError>;
 
-    /// Returns the id and the stored event name of each unfinished row of a message, including its deliveries.
+    /// Returns the unfinished rows of these messages, including their deliveries. There are at most 512 messages, and at least one.
     ///
     /// # Errors
     ///
     /// The database's error.
-    async fn unfinished_rows(&self, message: MessageId) -> Result<Vec<(RowId, EventName)>, StoreError>;
+    async fn unfinished_rows(&self, messages: &[MessageId]) -> Result<Vec<UnfinishedRow>, StoreError>;
 
     /// Moves the cursor of a schedule and stores its occurrence, in one transaction. Returns false and changes nothing if the cursor
     /// isn't the expected one, or if the occurrence that it [follows](ScheduleAdvance::follows) is unfinished.

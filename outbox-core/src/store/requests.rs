@@ -1,7 +1,7 @@
 //! The requests and results of claims, marks, renewals, early retries and purges.
 
 use crate::{
-    event::EventName,
+    event::{EventName, MessageId},
     row::{ClaimedRow, LeaseToken, RowId, Transition, UnreadableRow},
 };
 use chrono::{DateTime, Utc};
@@ -100,6 +100,17 @@ pub struct RenewalReport {
     pub lost: Vec<(RowId, LeaseToken)>,
     /// Leases that are still held but weren't renewed, because another transaction has locked the rows.
     pub skipped: Vec<(RowId, LeaseToken)>,
+}
+
+/// A row that is pending or claimed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UnfinishedRow {
+    /// The id of the row, which is negative for a delivery.
+    pub id: RowId,
+    /// The id of its message.
+    pub message: MessageId,
+    /// Its stored event name, which begins with the handler for a [delivery](super::delivery::queue_name).
+    pub event: EventName,
 }
 
 /// What a purge deletes.

@@ -10,8 +10,8 @@ use crate::{
         trace::{CATCH_UP_HEADER, TraceContext},
     },
     row::{
-        AttemptOutcome, ErrorClass, FailedAttempt, HandlerState, OperatorAction, OutboxRow, RowId, Status,
-        TOO_LATE, Transition,
+        AttemptOutcome, ErrorClass, FailedAttempt, HandlerState, Lease, OperatorAction, OutboxRow, RowId,
+        Status, TOO_LATE, Transition,
     },
     store::{
         CLOCK_TOLERANCE, RetryFailing,
@@ -64,10 +64,18 @@ pub fn set_uncertain(delivery: &mut OutboxRow, handler: &str, error: &str) {
     delivery.last_error = Some((ErrorClass::Uncertain, error.to_owned()));
 }
 
-/// Returns the handlers that get their own copy of the row in `transition`, except handlers that are already done.
-pub fn owed_deliveries<'a>(row: &OutboxRow, transition: &'a Transition) -> Vec<&'a String> {
+/// Returns the deliveries that `transition` makes of a claimed row. A handler that is already done gets none.
+pub fn owed_deliveries(row: &OutboxRow, transition: &Transition, now: DateTime<Utc>) -> Vec<OutboxRow> {
     let is_owed = |handler: &&String| row.progress.get(*handler) != Some(&HandlerState::Done);
-    transition.handed_over().iter().filter(is_owed).collect()
+    let copy = |handler: &String| {
+        let delivery = new_delivery(handler, row, None, now);
+        let Some((lease, lasts)) = row.lease.clone().zip(transition.lease_of(handler)) else {
+            return delivery;
+        };
+        let lease = Some(Lease { expires_at: after(now, lasts), ..lease });
+        OutboxRow { status: Status::Claimed, attempts: 1, claims: row.claims + 1, lease, ..delivery }
+    };
+    transition.handed_over().iter().filter(is_owed).map(copy).collect()
 }
 
 /// Releases a row that a crashed relay had claimed but not started. The attempt doesn't count.
@@ -141,7 +149,7 @@ pub fn apply(row: &mut OutboxRow, transition: &Transition, now: DateTime<Utc>) -
     let id = row.id;
     let attempt = row.attempts;
     let failed = match transition.of_row() {
-        Transition::HandOver { .. } | Transition::Uncertain { .. } => &[][..],
+        Transition::HandOver { .. } | Transition::Leased { .. } => &[][..],
         Transition::Dispatched | Transition::Deleted => {
             if *transition.of_row() == Transition::Deleted && has_history(row) {
                 // In the stored format, a delivery without `resolved_at` is open.

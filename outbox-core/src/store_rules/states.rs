@@ -5,9 +5,9 @@ use crate::{
     raise::{Envelope, ReceiverIds},
     row::{ClaimedRow, OutboxRow, RowId, Status, Transition},
     store::{
-        Behind, ClaimRequest, JUST_CLAIMED, LockedRow,
+        Behind, ClaimRequest, JUST_CLAIMED, LockedRow, UnfinishedRow,
         catch_up::{Past, PastRow},
-        delivery::split_queue_name,
+        delivery::{Table, split_queue_name},
     },
 };
 use chrono::{DateTime, Utc};
@@ -21,6 +21,11 @@ pub fn is_unresolved(row: &OutboxRow) -> bool {
 /// Whether a row is pending, claimed, or a dead letter that still needs a successful replay or a skip.
 pub fn is_open(row: &OutboxRow) -> bool {
     row.finished_at.is_none() || is_unresolved(row)
+}
+
+/// Describes a pending or claimed row of `table`.
+pub fn unfinished(table: Table, row: &OutboxRow) -> UnfinishedRow {
+    UnfinishedRow { id: table.id(row.id), message: row.envelope.message_id, event: row.envelope.event_name() }
 }
 
 /// Whether a row of the outbox is a received event that was finished without a handler.

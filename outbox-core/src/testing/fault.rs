@@ -11,7 +11,7 @@ use crate::{
         Announcement, ClaimRequest, Claimed, Control, Cursor, Effect, EffectChange, EffectState, Mark,
         MarkReport, OutboxStore, PermitRequest, Permits, Purge, PurgeReport, RegistryUpdate, Renewal,
         RenewalReport, RetryFailing, RetryReport, ScheduleAdvance, ScheduleCursors, StoreError,
-        StoreErrorKind, catch_up::Step,
+        StoreErrorKind, UnfinishedRow, catch_up::Step,
     },
     wake::OutboxName,
 };
@@ -262,8 +262,8 @@ impl<S: Inspect> OutboxStore for FaultyStore<S> {
         Err(not_in_passes("take permits"))
     }
 
-    async fn unfinished_rows(&self, message: MessageId) -> Result<Vec<(RowId, EventName)>, StoreError> {
-        self.store.unfinished_rows(message).await
+    async fn unfinished_rows(&self, messages: &[MessageId]) -> Result<Vec<UnfinishedRow>, StoreError> {
+        self.store.unfinished_rows(messages).await
     }
 
     async fn find(&self, id: MessageId) -> Result<Option<OutboxRow>, StoreError> {

@@ -220,17 +220,10 @@ pub(crate) fn touched(rows: impl IntoIterator<Item = RowId>) -> Update {
         .by_id()
 }
 
-/// Builds the update that marks claimed rows as dispatched, without reading them. If `now` is `None`, it uses
-/// the server's clock.
-pub(crate) fn dispatched(now: Option<Time>) -> Document {
+/// Builds the update that marks claimed rows as dispatched, without reading them.
+pub(crate) fn dispatched(now: Time) -> Document {
     let gone = doc! { "lease": true, "queue": true, "live_key": true, "error": true, "failing_since": true };
-    let status = Status::Dispatched.as_str();
-    match now {
-        Some(now) => doc! { "$set": { "status": status, "finished_at": date(now) }, "$unset": gone },
-        None => {
-            doc! { "$set": { "status": status }, "$currentDate": { "finished_at": true }, "$unset": gone }
-        }
-    }
+    doc! { "$set": { "status": Status::Dispatched.as_str(), "finished_at": date(now) }, "$unset": gone }
 }
 
 /// Returns the value of the `queue` field for an event's rows: `o` (ordered) or `u` (unordered), the version

@@ -12,10 +12,7 @@ use outbox_core::{
     spi::{
         Mark, MarkReport, MarksHeldUp, Transition,
         delivery::{MarkedRow, Table, by_token, writable_marks},
-        store_rules::{
-            HistoryEntry, apply, is_deleted_by, new_delivery, owed_deliveries, resolve_if_earlier,
-            set_uncertain,
-        },
+        store_rules::{HistoryEntry, apply, is_deleted_by, owed_deliveries, resolve_if_earlier},
     },
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -72,8 +69,7 @@ async fn write_successes(db: &Db, table: Table, marks: &[Mark], now: Time) -> Re
                 tx.delete(Name::Rows(table), rows, filter).await?
             } else {
                 filter.insert("_id", doc! { "$in": rows });
-                tx.update(Name::Rows(table), vec![Update::many(filter, dispatched(Some(now))).by_id()])
-                    .await?
+                tx.update(Name::Rows(table), vec![Update::many(filter, dispatched(now)).by_id()]).await?
             };
         }
         (written == marks.len() as u64)
@@ -225,13 +221,7 @@ async fn write(tx: Db, table: Table, mut marks: Vec<&Mark>, now: Time) -> Result
 
 impl Changes {
     fn add(&mut self, stored: &Stored, Mark { transition, is_replay, .. }: &Mark, now: Time) {
-        for handler in owed_deliveries(&stored.row, transition) {
-            let mut delivery = new_delivery(handler, &stored.row, None, now);
-            if let Some(error) = transition.uncertain(handler) {
-                set_uncertain(&mut delivery, handler, error);
-            }
-            self.deliveries.push(delivery);
-        }
+        self.deliveries.extend(owed_deliveries(&stored.row, transition, now));
         let mut row = stored.row.clone();
         self.history.extend(apply(&mut row, transition, now));
         if is_deleted_by(&stored.row, transition) {

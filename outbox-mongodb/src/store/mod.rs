@@ -34,8 +34,8 @@ use outbox_core::{
     spi::{
         Announcement, Canceller, ClaimRequest, Claimed, Control, EffectChange, Mark, MarkReport, Origin,
         OutboxName, PermitRequest, Permits, PurgeCursor, Recovery, RegistryUpdate, Renewal, RenewalReport,
-        RetryFailing, RetryReport, ScheduleAdvance, ScheduleCursors, States, catch_up::Step, delivery::Table,
-        store_rules::age, test_time,
+        RetryFailing, RetryReport, ScheduleAdvance, ScheduleCursors, States, UnfinishedRow, catch_up::Step,
+        delivery::Table, store_rules::age, test_time,
     },
 };
 use std::{
@@ -325,8 +325,8 @@ impl OutboxStore for MongoStore {
         schedules::cursors(&self.db).await
     }
 
-    async fn unfinished_rows(&self, message: MessageId) -> Result<Vec<(RowId, EventName)>> {
-        schedules::unfinished_rows(&self.db, message).await
+    async fn unfinished_rows(&self, messages: &[MessageId]) -> Result<Vec<UnfinishedRow>> {
+        schedules::unfinished_rows(&self.db, messages).await
     }
 
     async fn advance_schedule(&self, advance: &ScheduleAdvance<'_>) -> Result<bool> {

@@ -7,8 +7,8 @@ use crate::{
 };
 use mongodb::bson::doc;
 use outbox_core::{
-    EventName, MessageId, RowId,
-    spi::{ScheduleAdvance, ScheduleCursors, delivery::Table},
+    MessageId,
+    spi::{ScheduleAdvance, ScheduleCursors, UnfinishedRow, delivery::Table, store_rules::unfinished},
 };
 
 const SCHEDULE: &str = "schedule";
@@ -22,14 +22,11 @@ pub(super) async fn cursors(db: &Db) -> Result<ScheduleCursors> {
         .collect())
 }
 
-pub(super) async fn unfinished_rows(db: &Db, message: MessageId) -> Result<Vec<(RowId, EventName)>> {
+pub(super) async fn unfinished_rows(db: &Db, messages: &[MessageId]) -> Result<Vec<UnfinishedRow>> {
     let mut found = Vec::new();
     for table in Table::ALL {
-        let rows = of_messages(db, table, vec![message]).await?.into_iter().map(|stored| stored.row);
-        found.extend(
-            rows.filter(|row| row.finished_at.is_none())
-                .map(|row| (table.id(row.id), row.envelope.event_name())),
-        );
+        let rows = of_messages(db, table, messages.to_vec()).await?.into_iter().map(|stored| stored.row);
+        found.extend(rows.filter(|row| row.finished_at.is_none()).map(|row| unfinished(table, &row)));
     }
     Ok(found)
 }
@@ -44,7 +41,7 @@ pub(super) async fn advance(tx: Db, advance: &ScheduleAdvance<'_>) -> Result<boo
         return Ok(false);
     }
     if let Some(previous) = advance.follows
-        && !unfinished_rows(&tx, previous).await?.is_empty()
+        && !unfinished_rows(&tx, &[previous]).await?.is_empty()
     {
         return Ok(false);
     }

@@ -1,26 +1,35 @@
 //! Stores the progress of a handler in its transaction, if the relay still holds the lease.
 
 use crate::{
+    connection::GuardedTransaction,
     handler_pool::HandlerPool,
     save::{OutboxTransaction, transaction::Witness},
     sql::{
         Dialect, fails_count,
         handler::{BEFORE_END_CALL, CREATE_GUARD, END_CALL, RELEASE_GUARD},
         has_no_savepoint,
+        lists::one_of,
         template::{Param, Params, statement},
     },
     store::{convert::progress, finishing::mark::DISPATCHED},
 };
 use outbox_core::{
-    HandlerError,
+    HandlerError, RowId,
     operate::HandlerState,
-    spi::{HandledRow, delivery::Table},
+    spi::{
+        HandledRow,
+        delivery::{Table, queue_name},
+    },
 };
 use sea_orm::{ConnectionTrait, DbBackend, DbErr, Statement};
 use serde_json::json;
 
 const LEASE_LOST: &str = "the relay lost the lease of the row, so the handler's transaction was rolled back. If this \
     happens to every message, create `HandlerPool` with the database and table names of the relay's store";
+
+/// Selects the deliveries that a relay has stored for a running call.
+const MOVED: &str = "SELECT{deliveries_by_message d} d.id FROM {deliveries} AS d
+     WHERE d.message_id IN (:messages) AND d.lease_token = :token AND {until_colon d.event_type} = :queue";
 
 /// The failure to mark a handler as done because the UPDATE didn't match every outbox row that the handler was called
 /// for. Holds the database's error, if there was one.
@@ -67,6 +76,14 @@ impl<'a> ProgressWrite<'a> {
             statements.clear();
         }
         statements.extend(witness.restore(self.dialect.backend));
+        if !self.handled.moved.is_empty() {
+            if !statements.is_empty() {
+                tx.execute_unprepared(&statements.join("; "))
+                    .await
+                    .inspect_err(|error| record_if_ended(witness, error))?;
+            }
+            return Box::pin(self.store_in_both_tables(tx)).await;
+        }
         // Round trips to SQLite cost nothing, so there the statement is prepared.
         let shares_request = self.dialect.backend != DbBackend::Sqlite;
         statements.extend(shares_request.then(|| self.as_text()));
@@ -85,6 +102,38 @@ impl<'a> ProgressWrite<'a> {
         Ok(if is_stored { Ok(()) } else { Err(ProgressRejected(None)) })
     }
 
+    /// Marks the handler as done for rows that the relay may have handed over during the call. The first UPDATE waits for a
+    /// hand-over that is being written, and keeps later ones waiting. So the query finds the deliveries of all other rows.
+    async fn store_in_both_tables(
+        &self,
+        tx: &GuardedTransaction,
+    ) -> Result<Result<(), ProgressRejected>, DbErr> {
+        let mut marked = self.finish(tx, &self.rows()).await?;
+        if marked < self.count() as u64 {
+            let HandledRow { moved, token, handler, .. } = self.handled;
+            let params = Params::default()
+                .with("messages", one_of(moved.iter().map(|id| id.as_uuid())))
+                .with("queue", queue_name(handler, ""))
+                .with("token", token.0);
+            let found = tx.query_all_raw(self.statement(MOVED, &params)).await?;
+            let ids = found.iter().map(|row| Ok(Table::Deliveries.id(RowId(row.try_get("", "id")?))));
+            marked += self.finish(tx, &ids.collect::<Result<Vec<_>, DbErr>>()?).await?;
+        }
+        Ok(if marked == self.count() as u64 { Ok(()) } else { Err(ProgressRejected(None)) })
+    }
+
+    /// Marks the handler as done for those of the rows that have the lease, and returns their number.
+    async fn finish(&self, tx: &GuardedTransaction, rows: &[RowId]) -> Result<u64, DbErr> {
+        let Some(first) = rows.first() else { return Ok(0) };
+        let update = self.statement_on(Table::of(*first), self.dialect.finish_handler, &self.params_of(rows));
+        let updated = if self.dialect.backend == DbBackend::Sqlite {
+            tx.execute_raw(update).await?
+        } else {
+            tx.execute_unprepared(&update.to_string()).await?
+        };
+        Ok(updated.rows_affected())
+    }
+
     /// Returns the SQL template that records the handler's success: it marks either only this handler as done, or the
     /// handled outbox rows as fully dispatched.
     fn change(&self) -> &'static str {
@@ -99,10 +148,10 @@ impl<'a> ProgressWrite<'a> {
     }
 
     /// Returns the SQL call of the stored function that restores the session's settings and marks the handler as done.
-    /// Returns `None` if the function is unavailable, the row is to be marked as dispatched, or there are several rows.
-    /// A batch doesn't need the function, because its statement is planned only once.
+    /// Returns `None` if the function is unavailable, the row is to be marked as dispatched, or may have moved, or
+    /// if there are several rows. A batch doesn't need the function, because its statement is planned only once.
     fn as_call(&self) -> Option<String> {
-        let is_single = self.count() == 1 && self.handled.dispatch.is_none();
+        let is_single = self.count() == 1 && self.handled.dispatch.is_none() && self.handled.moved.is_empty();
         if !is_single {
             return None;
         }
@@ -135,9 +184,17 @@ impl<'a> ProgressWrite<'a> {
         self.handled.others.len() + 1
     }
 
+    fn rows(&self) -> Vec<RowId> {
+        [self.handled.row].into_iter().chain(self.handled.others.iter().copied()).collect()
+    }
+
     fn params(&self) -> Params {
-        let HandledRow { row, others, token, handler, .. } = self.handled;
-        let rows = [row].into_iter().chain(others).map(|row| Table::of(*row).id(*row).0);
+        self.params_of(&self.rows())
+    }
+
+    fn params_of(&self, rows: &[RowId]) -> Params {
+        let HandledRow { row, token, handler, .. } = self.handled;
+        let rows = rows.iter().map(|row| Table::of(*row).id(*row).0);
         let params = self
             .dialect
             .at(None)
@@ -154,7 +211,11 @@ impl<'a> ProgressWrite<'a> {
     }
 
     fn statement(&self, sql: &str, params: &Params) -> Statement {
-        let names = self.pool.tables.for_backend(self.dialect.backend).of(Table::of(self.handled.row));
+        self.statement_on(Table::of(self.handled.row), sql, params)
+    }
+
+    fn statement_on(&self, table: Table, sql: &str, params: &Params) -> Statement {
+        let names = self.pool.tables.for_backend(self.dialect.backend).of(table);
         statement(self.dialect.backend, &names, sql, params)
     }
 }

@@ -23,8 +23,8 @@ use outbox_core::{
     spi::{
         Announcement, Canceller, ClaimRequest, Claimed, Control, EffectChange, Mark, MarkReport, Origin,
         OutboxName, PermitRequest, Permits, PurgeCursor, Recovery, RegistryUpdate, Renewal, RenewalReport,
-        RetryFailing, RetryReport, RiskScope, ScheduleAdvance, ScheduleCursors, catch_up::Step,
-        delivery::Table,
+        RetryFailing, RetryReport, RiskScope, ScheduleAdvance, ScheduleCursors, UnfinishedRow,
+        catch_up::Step, delivery::Table,
     },
 };
 use sea_orm::DbBackend;
@@ -204,10 +204,10 @@ impl OutboxStore for SeaOrmStore {
         schedules::cursors(self).await.map_err(|error| store_error("read the schedules", error))
     }
 
-    async fn unfinished_rows(&self, message: MessageId) -> Result<Vec<(RowId, EventName)>, StoreError> {
-        schedules::unfinished_rows(self, message)
+    async fn unfinished_rows(&self, messages: &[MessageId]) -> Result<Vec<UnfinishedRow>, StoreError> {
+        schedules::unfinished_rows(self, messages)
             .await
-            .map_err(|error| store_error("read the schedules", error))
+            .map_err(|error| store_error("find unfinished rows", error))
     }
 
     async fn advance_schedule(&self, advance: &ScheduleAdvance<'_>) -> Result<bool, StoreError> {

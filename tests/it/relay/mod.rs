@@ -66,7 +66,8 @@ mod spawn;
 mod batches;
 
 /// Batch handlers with a transaction are called before their events are handed over.
-mod first_tries;
+mod direct_batches;
+mod direct_calls;
 
 /// Rates over all relays.
 mod rates;

@@ -10,7 +10,8 @@ use outbox_core::{
     spi::{
         Announcement, Canceller, ClaimRequest, Claimed, Control, EffectChange, Mark, MarkReport, Origin,
         OutboxName, PermitRequest, Permits, Recovery, RegistryUpdate, Renewal, RenewalReport, RetryFailing,
-        RetryReport, ScheduleAdvance, ScheduleCursors, States, catch_up::Step, delivery::Table,
+        RetryReport, ScheduleAdvance, ScheduleCursors, States, UnfinishedRow, catch_up::Step,
+        delivery::Table,
     },
     testing::{HistoryEntry, Inspect},
 };
@@ -85,7 +86,7 @@ with_role! {
     relay: risks(scope: outbox_core::spi::RiskScope) -> Result<Vec<outbox_core::SetupRisk>, StoreError>;
     relay: check_states(states: &States) -> Result<(), StoreError>;
     relay: may_have_due_rows(routes: &[EventName]) -> Result<bool, StoreError>;
-    relay: unfinished_rows(message: MessageId) -> Result<Vec<(RowId, EventName)>, StoreError>;
+    relay: unfinished_rows(messages: &[MessageId]) -> Result<Vec<UnfinishedRow>, StoreError>;
     relay: check() -> Result<(), StoreError>;
     relay: claim(request: &ClaimRequest<'_>) -> Result<Claimed, StoreError>;
     relay: claim_ordered(request: &ClaimRequest<'_>, recovery: Recovery) -> Result<Claimed, StoreError>;

@@ -16,8 +16,8 @@ use outbox_core::{
     spi::{
         Announcement, Canceller, ClaimRequest, Claimed, Control, EffectChange, HandledRow, Mark, MarkReport,
         Origin, OutboxName, PermitRequest, Permits, Recovery, RegistryUpdate, Renewal, RenewalReport,
-        RetryFailing, RetryReport, ScheduleAdvance, ScheduleCursors, States, Transition, catch_up::Step,
-        delivery::split_queue_name,
+        RetryFailing, RetryReport, ScheduleAdvance, ScheduleCursors, States, Transition, UnfinishedRow,
+        catch_up::Step, delivery::split_queue_name,
     },
 };
 use std::{
@@ -398,8 +398,9 @@ impl<D: Database> OutboxStore for FaultyStore<D> {
         self.tables.advance_schedule(advance).await
     }
 
-    async fn unfinished_rows(&self, message: MessageId) -> Answer<Vec<(RowId, EventName)>> {
-        self.tables.unfinished_rows(message).await
+    async fn unfinished_rows(&self, messages: &[MessageId]) -> Answer<Vec<UnfinishedRow>> {
+        self.tables.stage.travel().await;
+        self.call(StoreCall::QueueKeys, self.tables.unfinished_rows(messages)).await
     }
 
     async fn find(&self, id: MessageId) -> Answer<Option<OutboxRow>> {

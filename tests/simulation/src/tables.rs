@@ -20,7 +20,7 @@ use outbox_core::{
     spi::{
         Announcement, Canceller, ClaimRequest, Claimed, Control, EffectChange, LeaseToken, Mark, MarkReport,
         Origin, OutboxName, PermitRequest, Permits, Recovery, RegistryUpdate, Renewal, RenewalReport,
-        RetryFailing, RetryReport, ScheduleAdvance, ScheduleCursors, States, catch_up::Step,
+        RetryFailing, RetryReport, ScheduleAdvance, ScheduleCursors, States, UnfinishedRow, catch_up::Step,
     },
     testing::with_clock_at,
 };
@@ -259,8 +259,8 @@ impl<D: Database> OutboxStore for Tables<D> {
         Err(no_schedules())
     }
 
-    async fn unfinished_rows(&self, _: MessageId) -> Answer<Vec<(RowId, EventName)>> {
-        Err(no_schedules())
+    async fn unfinished_rows(&self, messages: &[MessageId]) -> Answer<Vec<UnfinishedRow>> {
+        forward!(self.unfinished_rows(messages))
     }
 
     async fn find(&self, id: MessageId) -> Answer<Option<OutboxRow>> {

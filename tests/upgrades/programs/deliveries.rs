@@ -17,12 +17,12 @@ async fn pay(step: Step, once: payment::Once, State(service): State<Service>) ->
     payment::make(once, call).await
 }
 
-/// Only a first try has the token 1. Some of them fail, so that deliveries come between them.
+/// Only a direct call has the token 1. Some of them fail, so that deliveries come between them.
 async fn ledger(batch: Batch<Step>, tx: Tx, State(service): State<Service>) -> Result<(), HandlerError> {
     for (step, message) in &batch {
         service.record(tx.begin().await?, "ledger", &step.label).await?;
         if message.fencing_token() == 1 {
-            service.record(tx.begin().await?, "first-try", &step.label).await?;
+            service.record(tx.begin().await?, "direct", &step.label).await?;
             if step.label.ends_with('9') {
                 return Err(HandlerError::transient("on purpose"));
             }

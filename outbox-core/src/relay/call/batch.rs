@@ -5,7 +5,7 @@
 
 use super::{Outcomes, in_half_a_lease, observe};
 use crate::{
-    handler::{Call, ErasedHandler, MessageContext, Verdicts, run_handler},
+    handler::{Call, Dispatch, ErasedHandler, MessageContext, Verdicts, run_handler},
     origin::log,
     publish::AnyPublication,
     raise::Envelope,
@@ -20,7 +20,7 @@ use crate::{
     store::is_owner_header,
 };
 use std::{
-    collections::HashSet,
+    collections::{HashMap, HashSet},
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -72,16 +72,23 @@ impl<'a> BatchCall<'a, '_> {
 
     /// Calls a batch handler. All rows succeed, or none.
     async fn handle(mut self) -> Outcomes<'a> {
-        let call = self.arguments();
+        let dispatch = self.permit_dispatch();
+        let call = self.arguments().with_dispatch(dispatch.clone());
         let verdicts = call.verdicts().clone();
         let started = Instant::now();
-        let Err(failure) = self.run(&*self.entry.run, call).await else {
+        let result = self.run(&*self.entry.run, call).await;
+        let is_stored = dispatch.is_some_and(|dispatch| dispatch.is_stored());
+        if is_stored {
+            self.rows.iter().flat_map(|owned| &owned.row.order).for_each(|order| order.add_committed());
+        }
+        // After that commit, only a layer can have failed.
+        let Some(failure) = result.err().filter(|_| !is_stored) else {
             let all = self.rows.len();
             return self.succeed(all);
         };
 
         self.remember_failure();
-        let next = AfterFailure::of(&failure, self.is_first_try());
+        let next = AfterFailure::of(&failure);
         log!(
             warn,
             handler = &*self.entry.id,
@@ -91,24 +98,31 @@ impl<'a> BatchCall<'a, '_> {
             next.text()
         );
         match next {
-            AfterFailure::HandOver | AfterFailure::OneByOne => self.discard(failure, started.elapsed()),
+            AfterFailure::OneByOne => self.discard(failure, started.elapsed()),
             AfterFailure::Uncertain | AfterFailure::Wait => self.fail(failure, &verdicts),
         }
     }
 
-    fn is_first_try(&self) -> bool {
-        self.rows[0].row.task.is_first_try
+    /// Lets the transaction of a direct call mark the rows as dispatched, if they need nothing else. That saves a write of each row.
+    fn permit_dispatch(&self) -> Option<Dispatch> {
+        let completes_row =
+            |owned: &OwnedRow| owned.row.task.direct.as_ref().is_some_and(|direct| direct.completes_row);
+        let may_dispatch = self.entry.has_transaction
+            && self.rows.iter().all(completes_row)
+            && are_next_to_mark(self.rows)
+            && !self.gate.pace.has_failed_batch();
+        let dispatch = may_dispatch.then(Dispatch::default)?;
+        self.rows.iter().for_each(|owned| owned.row.results().dispatch = Some(dispatch.clone()));
+        Some(dispatch)
     }
 
     /// Builds the arguments of the call. Its messages share one deadline.
     fn arguments(&self) -> Call {
         let Self { shared, entry, rows, .. } = self;
-        let deadline = rows[0].deadline(shared, entry);
+        let deadline = shared.deadline(entry);
         let messages: Arc<[MessageContext]> =
             rows.iter().map(|owned| owned.message_until(deadline.clone(), shared, entry)).collect();
-        shared
-            .new_call(entry, messages[0].clone(), Some(messages))
-            .with_dispatch(rows[0].row.results().dispatch.clone())
+        shared.new_call(entry, messages[0].clone(), Some(messages))
     }
 
     /// Runs the function in the span of the batch. Meanwhile, the first row of each key counts as being called.
@@ -141,9 +155,11 @@ impl<'a> BatchCall<'a, '_> {
         rows.iter().map(|owned| (owned, Ok(()))).collect()
     }
 
-    /// Keeps the rows out of further batches. The rows of a first try become deliveries, which have other ids.
+    /// Keeps the rows out of further batches. Direct calls would get other ids as deliveries.
     fn remember_failure(&self) {
-        if !self.is_first_try() {
+        if self.rows[0].row.task.direct.is_some() {
+            self.gate.pace.record_failed_batch();
+        } else {
             self.gate.record_failed_batch(self.rows.iter().map(|owned| owned.row.task.claimed.id));
         }
     }
@@ -183,8 +199,6 @@ impl<'a> BatchCall<'a, '_> {
 enum AfterFailure {
     /// The batch may have had its effect, so an operator decides.
     Uncertain,
-    /// The batch was a first try, so the handler gets the events again as deliveries.
-    HandOver,
     /// The handler's dependency is down, so single calls would fail too.
     Wait,
     /// The handler gets each event alone, so that a bad one fails alone.
@@ -192,10 +206,9 @@ enum AfterFailure {
 }
 
 impl AfterFailure {
-    fn of(failure: &Failure, is_first_try: bool) -> Self {
+    fn of(failure: &Failure) -> Self {
         match failure.class {
             ErrorClass::Uncertain => Self::Uncertain,
-            _ if is_first_try => Self::HandOver,
             ErrorClass::Unavailable => Self::Wait,
             _ => Self::OneByOne,
         }
@@ -204,11 +217,21 @@ impl AfterFailure {
     fn text(self) -> &'static str {
         match self {
             Self::Uncertain => "a batch may have had its effect, so it isn't repeated",
-            Self::HandOver => "the first try of a batch has failed, so its events are handed over",
             Self::Wait => "a batch has failed, so its events wait",
             Self::OneByOne => "a batch has failed, so its events are handled one by one",
         }
     }
+}
+
+/// Whether a transaction can mark the rows without breaking their order. Each earlier claimed row of the same ordering key must be
+/// among them, or already marked by such a transaction.
+fn are_next_to_mark(rows: &[OwnedRow]) -> bool {
+    let mut next_of_run = HashMap::new();
+    rows.iter().all(|OwnedRow { row, .. }| {
+        let first = || row.run + row.order.as_ref().map_or(0, |order| order.committed());
+        let next = next_of_run.entry(row.run).or_insert_with(first);
+        std::mem::replace(next, row.number + 1) == row.number
+    })
 }
 
 /// Whether all rows belong to the same aggregate of one tenant and source, and so to one person's `outbox erase`.

@@ -7,7 +7,7 @@
 
 mod breaker;
 mod circuit;
-mod degradation;
+mod pace;
 mod permits;
 mod retries;
 mod search;
@@ -16,6 +16,7 @@ mod slots;
 mod tenants;
 mod waits;
 
+pub(super) use pace::CountedRows;
 pub(super) use retries::EarlyRetry;
 pub(super) use search::{Rank, Role};
 pub(crate) use set::Gates;
@@ -35,7 +36,7 @@ use crate::{
 };
 use breaker::{Breaker, EndedCall, was_postponed};
 use circuit::ProbeCounter;
-use degradation::Degradation;
+use pace::Pace;
 use parking_lot::Mutex;
 use permits::PermitRequests;
 use retries::EarlyRetries;
@@ -107,7 +108,7 @@ pub(super) struct Gate {
     /// Notified when a probe has ended.
     probed: Notify,
     pub(super) permits: PermitRequests,
-    pub(super) degradation: Degradation,
+    pub(super) pace: Pace,
 }
 
 struct GateState {
@@ -154,7 +155,7 @@ impl Gate {
             state: Mutex::new(state),
             probed: Notify::new(),
             permits: PermitRequests::default(),
-            degradation: Degradation::default(),
+            pace: Pace::default(),
         }
     }
 

@@ -1,6 +1,6 @@
 //! The gates of all handlers of a relay: applies operators' pauses, and selects the event types that are worth claiming.
 
-use super::{Gate, WaitTarget};
+use super::{Gate, Pace, WaitTarget};
 use crate::{
     clock::circuit_time,
     event::EventName,
@@ -31,12 +31,32 @@ pub(in crate::relay) struct OpenRoute {
 pub(crate) struct Gates {
     gates: Vec<Gate>,
     pauses: Mutex<BTreeSet<Pause>>,
+    /// The handlers whose settings allow direct calls.
+    direct: Vec<usize>,
+    /// The number of deliveries in calls from which a handler is behind. A backlog keeps at least half a batch claimed.
+    max_deliveries: usize,
 }
 
 impl Gates {
     pub(in crate::relay) fn new(router: &Router, config: &RelayConfig) -> Self {
         let gates = router.entries().iter().map(|entry| Gate::new(entry, config)).collect();
-        Self { gates, pauses: Mutex::default() }
+        let direct =
+            (0..router.entries().len()).filter(|handler| router.entry(*handler).allows_direct_calls());
+        let max_deliveries = config.concurrency.min(config.batch_size.div_ceil(2) as usize);
+        Self { gates, pauses: Mutex::default(), direct: direct.collect(), max_deliveries }
+    }
+
+    /// Whether any handler can be called directly, so that the pace of all handlers has to be measured.
+    pub(in crate::relay) fn measures_pace(&self) -> bool {
+        !self.direct.is_empty()
+    }
+
+    /// Returns the handlers that are called directly with the rows of a claim, in ascending order.
+    pub(in crate::relay) fn called_directly(&self, do_rows_wait: bool) -> Vec<usize> {
+        let is_compared = do_rows_wait && self.measures_pace();
+        let fastest = is_compared.then(|| Pace::fastest(self.gates.iter().map(|gate| &gate.pace))).flatten();
+        let keeps_up = |gate: &Gate| gate.is_callable() && gate.pace.keeps_up(self.max_deliveries, fastest);
+        self.direct.iter().copied().filter(|handler| keeps_up(self.get(*handler))).collect()
     }
 
     /// Creates the gates of a relay that has been running, and is idle. A new relay would retry all failing rows at its first success.

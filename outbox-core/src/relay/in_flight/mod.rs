@@ -1,6 +1,7 @@
 //! Tracks the rows in flight: spawns the tasks of their runs, and collects their results.
 
 mod capacity;
+mod ending;
 mod recovery;
 
 pub(super) use capacity::{Capacity, Unmarked};
@@ -8,32 +9,28 @@ pub(super) use recovery::{RecoverySchedule, RelayLoad};
 
 use super::{
     batch::{Packer, next_call_len},
-    gate::{Role, Slots, not_started},
-    log::{log_recovery, log_transition},
+    direct::DirectCalls,
+    gate::{Role, Slots},
     mark::PendingMark,
     report::PassReport,
-    row::{Batching, OwnedRow, Results, Row, RowTask, Run, TaskMessage},
+    row::{Batching, DirectResults, EndedRow, OwnedRow, Results, Row, RowTask, Run, TaskMessage},
     run::{handle_batch, handle_run},
     run_order::RunOrder,
     shared::RelayShared,
 };
 use crate::{
-    observe::AttemptResult,
-    origin::{Origin, log},
+    origin::Origin,
     router::Entry,
-    row::{
-        ErrorClass, Failure, HandlerReport, Isolation, LeaseToken, Recovery, Transition, decide_unreadable,
-        isolation,
-    },
-    store::{Claimed, Mark, delivery::Table},
+    row::{HandlerReport, Isolation, Recovery, isolation},
+    store::delivery::Table,
     tuning::{CLEANUP_TIMEOUT, MAX_SLOTLESS_BATCHES, SLOW_ROW_AGE},
 };
-use capacity::{GroupLimits, Groups, RowEnd};
+use capacity::{GroupLimits, Groups};
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::Arc,
-    time::{Duration, Instant},
+    time::Instant,
 };
 use tokio::{
     sync::{
@@ -72,17 +69,17 @@ pub(super) struct InFlight {
     group_of_route: Vec<usize>,
     to_loop: UnboundedSender<TaskMessage>,
     messages: UnboundedReceiver<TaskMessage>,
-    /// The unwritten results of claimed rows that ended without a handler call.
-    skipped: VecDeque<PendingMark>,
-    /// The number of rows whose calls were aborted by a shutdown. `None` until the tasks are aborted.
-    pub(super) interrupted: Option<usize>,
+    /// The marks of ended rows that the loop hasn't collected yet.
+    marks: VecDeque<PendingMark>,
+    /// Set for the outbox of a running relay that has independent handlers.
+    direct: Option<DirectCalls>,
     pub(super) report: PassReport,
 }
 
 impl InFlight {
     pub(super) fn new(shared: Arc<RelayShared>, table: Table) -> Self {
-        let (group_of_route, called) = shared.router.groups(table);
-        let limits: Vec<_> = called.iter().map(|handlers| limits(handlers, &shared)).collect();
+        let (group_of_route, handlers) = shared.router.groups(table);
+        let limits: Vec<_> = handlers.iter().map(|handlers| limits(handlers, table, &shared)).collect();
         let max_running: Vec<_> = limits.iter().map(|limits| limits.max_running).collect();
         let (to_loop, messages) = unbounded_channel();
         Self {
@@ -98,59 +95,76 @@ impl InFlight {
             suspects: 0,
             to_loop,
             messages,
-            skipped: VecDeque::new(),
-            interrupted: None,
+            marks: VecDeque::new(),
+            direct: None,
             report: PassReport::default(),
         }
     }
 
+    /// Lets independent handlers be called directly, in these slots of the deliveries.
+    pub(super) fn allow_direct_calls(&mut self, slots: Arc<Slots>) {
+        self.direct = self.shared.gates.measures_pace().then(|| DirectCalls::new(self.shared.clone(), slots));
+    }
+
+    pub(super) fn makes_direct_calls(&self) -> bool {
+        self.direct.is_some()
+    }
+
     pub(super) fn is_empty(&self) -> bool {
-        self.rows.is_empty() && self.skipped.is_empty()
+        self.rows.is_empty() && self.marks.is_empty()
     }
 
-    /// Adds the rows of a claim to the report, and fails the rows that can't be read.
-    pub(super) fn count(&mut self, claimed: &Claimed, token: LeaseToken) {
-        self.report.claimed += (claimed.rows.len() + claimed.unreadable.len()) as u64;
-        let recovered = claimed.rows.iter().filter(|row| row.crashes > 0).count() as u64;
-        if recovered > 0 {
-            log_recovery(&self.shared.name, recovered);
-        }
-        self.report.recovered += recovered;
-        for row in &claimed.unreadable {
-            let transition = decide_unreadable(row, &self.shared.config.retry, fastrand::f64());
-            log!(
-                error,
-                id = row.id.0,
-                attempt = row.attempts,
-                error = row.error,
-                "a claimed row cannot be read"
-            );
-            let is_observed = !self.shared.observers.is_empty();
-            let result = is_observed.then(|| AttemptResult::of_unreadable(row, &transition));
-            self.report.count_transition(&transition);
-            let mark = Mark { id: row.id, token, transition, is_replay: false };
-            self.skipped.push_back(PendingMark::new(mark, result, row.ordering_key.is_some()));
-        }
+    /// Whether rows are in flight, or direct calls that have let their rows go.
+    pub(super) fn is_running(&self) -> bool {
+        !self.is_empty() || self.direct.as_ref().is_some_and(DirectCalls::is_running)
     }
 
-    /// Queues `transition` as the result of a claimed row, without calling its handlers.
-    pub(super) fn skip(&mut self, task: &RowTask, transition: Transition) {
-        let mark = self.mark(task, transition);
-        self.skipped.push_back(mark);
+    pub(super) fn has_unmarked_calls(&self) -> bool {
+        self.direct.as_ref().is_some_and(DirectCalls::has_unmarked)
     }
 
-    /// Spawns a task for each run. Small runs of a batch handler share a task and a single call, so no batch waits for
-    /// another key.
+    /// Starts the runs of a claim, and their direct calls.
     pub(super) fn start(&mut self, runs: Vec<Vec<NewRow>>, lease_ends: Instant) {
         if !runs.is_empty() {
             self.groups.decay_throughput();
         }
-        let mut packer = Packer::new();
+        let mut started = Vec::with_capacity(runs.len());
         for rows in runs {
-            let run = self.track(rows, lease_ends);
+            let mut run = self.track(rows, lease_ends);
+            if let Some(direct) = &mut self.direct
+                && run.iter().any(|owned| !owned.row.task.direct_handlers.is_empty())
+            {
+                direct.hold(&run);
+                // Rows without ordinary handlers need no task, so the calls of the rows behind them start with this claim.
+                while let Some(owned) = run.pop_front_if(|owned| owned.row.task.handlers.is_empty()) {
+                    if !owned.end(&self.shared) {
+                        run.clear();
+                    }
+                }
+            }
+            started.extend((!run.is_empty()).then_some(run));
+        }
+        if self.direct.is_some() {
+            self.receive_all();
+        }
+        self.spawn(started);
+        self.start_direct_calls();
+    }
+
+    fn start_direct_calls(&mut self) {
+        if let Some(calls) = self.direct.as_mut().map(DirectCalls::take_calls) {
+            self.spawn(calls);
+        }
+    }
+
+    /// Spawns a task for each run. Small runs of a batch handler share a task and a single call, so no batch waits for
+    /// another key. They have to be of one claim, because a commit checks one lease token.
+    fn spawn(&mut self, runs: Vec<Run>) {
+        let mut packer = Packer::new();
+        for run in runs {
             match run[0].batching {
                 Some(batching) if batching.mixes_keys && next_call_len(&run) == run.len() => {
-                    packer.add(batching.handler, run.len(), batching.max_rows, run);
+                    packer.add((batching.handler, run[0].row.task.token), run.len(), batching.max_rows, run);
                 }
                 _ => packer.add_alone(run),
             }
@@ -205,103 +219,71 @@ impl InFlight {
         (run..end).zip(rows).map(own).collect()
     }
 
-    /// Waits until a claimed row is finished. Returns the result to store, and the row if it was started. Cancel safe.
-    pub(super) async fn next(&mut self) -> (PendingMark, Option<Arc<Row>>) {
+    /// Waits until a claimed row is finished, and returns its mark. Returns `None` if the last direct call that has let its row go
+    /// has no delivery. Cancel safe.
+    pub(super) async fn next(&mut self) -> Option<PendingMark> {
         loop {
-            if let Some(mark) = self.skipped.pop_front() {
-                return (mark, None);
+            if let Some(mark) = self.marks.pop_front() {
+                return Some(mark);
             }
-            let mut message = self.messages.try_recv().ok();
-            if message.is_none() {
-                while self.tasks.try_join_next().is_some() {}
-                message = self.messages.recv().await;
+            self.receive_all();
+            self.start_direct_calls();
+            if !self.marks.is_empty() {
+                continue;
             }
-            match message {
-                Some(TaskMessage::SpawnRun(run)) => {
-                    self.tasks.spawn(Origin::inherit(handle_run(self.shared.clone(), run)));
-                }
+            while self.tasks.try_join_next().is_some() {}
+
+            let (had_calls, mut ended) = (self.has_unmarked_calls(), Vec::new());
+            let message = match &mut self.direct {
+                None => self.messages.recv().await,
+                Some(direct) => tokio::select! {
+                    biased;
+                    message = self.messages.recv() => message,
+                    () = direct.wait(&mut ended) => None,
+                },
+            };
+            message.into_iter().for_each(|message| self.receive(message, &mut ended));
+            self.end_all(ended);
+            if had_calls && !self.has_unmarked_calls() {
+                return self.marks.pop_front();
+            }
+        }
+    }
+
+    /// Processes the messages that have arrived.
+    fn receive_all(&mut self) {
+        let mut ended = Vec::new();
+        while let Ok(message) = self.messages.try_recv() {
+            self.receive(message, &mut ended);
+        }
+        self.end_all(ended);
+    }
+
+    /// Processes a message of a task, and adds the rows that can be marked now to `ended`.
+    fn receive(&mut self, message: TaskMessage, ended: &mut Vec<EndedRow>) {
+        match (message, &mut self.direct) {
+            (TaskMessage::SpawnRun(run), _) => {
+                self.tasks.spawn(Origin::inherit(handle_run(self.shared.clone(), run)));
+            }
+            (TaskMessage::Ended(number, transition, lease), direct) => {
                 // An interrupted row can be reported twice.
-                Some(TaskMessage::Ended(number, transition, lease)) => {
-                    if let Some((row, _)) = self.rows.remove(&number) {
-                        let mut mark = self.end(&row, transition);
-                        mark.lease = lease.or_else(|| Some(row.hold_lease(&self.shared)));
-                        return (mark, Some(row));
-                    }
+                let row = self.rows.get(&number).map(|(row, _)| row.clone());
+                let Some(row) = row.filter(|row| !std::mem::replace(&mut row.results().has_ended, true))
+                else {
+                    return;
+                };
+                let transition = transition.unwrap_or_else(|| row.decide_for_task(&self.shared));
+                let lease = lease.or_else(|| Some(row.hold_lease(&self.shared)));
+                let row = EndedRow { row, transition, lease, direct: DirectResults::default() };
+                match direct {
+                    Some(direct) if direct.holds(&row.row) => direct.end_ordinary(row, ended),
+                    _ => ended.push(row),
                 }
-                None => unreachable!("the loop has a sender too"),
             }
+            (TaskMessage::CallEnded(call), Some(direct)) => direct.end_call(&call, ended),
+            (TaskMessage::Marked(number), Some(direct)) => direct.end_mark(number),
+            (TaskMessage::CallEnded(_) | TaskMessage::Marked(_), None) => {}
         }
-    }
-
-    /// Frees the capacity of a row that has ended, and returns its mark.
-    fn end(&mut self, row: &Row, transition: Option<Transition>) -> PendingMark {
-        self.payload_bytes -= row.task.claimed.envelope.payload.len() as u64;
-        self.suspects -= usize::from(row.task.claimed.crashes > 0);
-        let has_more = self.rows.range(row.run..).next().is_some_and(|(_, (next, _))| next.run == row.run);
-        let transition = transition.unwrap_or_else(|| self.decide_for_task(row));
-        if let Some(group) = row.group_of_run {
-            let is_new = row.number >= self.first_new;
-            let has_result = transition.has_result();
-            self.groups.end_row(
-                group,
-                RowEnd { ends_run: !has_more, is_new, has_result },
-                crate::clock::now(),
-            );
-        }
-
-        let is_busy = row.group.is_some_and(|group| self.slots.are_all_taken(group));
-        let may_wait = is_busy && transition == Transition::Dispatched;
-        let mut mark = self.mark(&row.task, transition);
-        mark.may_wait = may_wait;
-        mark.in_run(row.order.clone(), row.is_last_of_run, std::mem::take(&mut row.results().awaited))
-    }
-
-    /// Decides the next state of a row that its task dropped without a transition. The results of finished handlers are
-    /// kept.
-    fn decide_for_task(&mut self, row: &Row) -> Transition {
-        let is_calling = row.results().is_calling;
-        let failure = match &mut self.interrupted {
-            _ if !is_calling => not_started(),
-            Some(interrupted) => {
-                *interrupted += 1;
-                let failure =
-                    Failure::new(ErrorClass::Interrupted, "the relay stopped before the handler ended");
-                // The event didn't cause this failure, so it needs no backoff.
-                Failure { retry_after: Some(Duration::ZERO), ..failure }
-            }
-            None => Failure::new(ErrorClass::Panic, "the task of the row ended without a report"),
-        };
-        if row.task.handlers.is_empty() {
-            return Transition::Release;
-        }
-        row.report(None, Err(failure));
-        row.decide(&self.shared)
-    }
-
-    /// Logs and counts a finished row, and builds its mark, which includes its hand-over.
-    fn mark(&mut self, task: &RowTask, mut transition: Transition) -> PendingMark {
-        let RowTask { claimed: row, token, delivery_of, hand_over, .. } = task;
-        log_transition(row, &transition);
-
-        let is_dispatched = transition == Transition::Dispatched;
-        // A delivery is only a copy, so its success isn't observed as a dispatch. The store keeps it if it has failed.
-        let is_copy = is_dispatched && delivery_of.is_some();
-        let is_observed = !self.shared.observers.is_empty() && !is_copy;
-        let mut result = is_observed.then(|| AttemptResult::of(row, &transition));
-        if let Some(AttemptResult::Dead(letter)) = &mut result {
-            letter.handler.clone_from(delivery_of);
-        }
-
-        if is_copy || (is_dispatched && self.shared.config.retention.deletes_immediately()) {
-            transition = Transition::Deleted;
-        }
-        if !hand_over.is_empty() && transition.has_result() {
-            transition = Transition::HandOver { handlers: hand_over.clone(), then: Box::new(transition) };
-        }
-
-        self.report.count_transition(&transition);
-        let mark = Mark { id: row.id, token: *token, transition, is_replay: row.replay > 0 };
-        PendingMark::new(mark, result, row.envelope.ordering_key.is_some())
     }
 
     /// Stops starting rows. Rows that wait for a slot are released.
@@ -311,12 +293,14 @@ impl InFlight {
 
     /// Aborts the running handlers, and ends all rows in flight.
     pub(super) async fn interrupt(&mut self) {
-        self.interrupted.get_or_insert(0);
         // A handler that blocks its thread can't be aborted; it is left behind.
         drop(timeout(CLEANUP_TIMEOUT, self.tasks.shutdown()).await);
         for number in self.rows.keys() {
             drop(self.to_loop.send(TaskMessage::Ended(*number, None, None)));
         }
+        let mut ended = Vec::new();
+        self.direct.iter_mut().for_each(|direct| direct.interrupt(&mut ended));
+        self.end_all(ended);
     }
 
     /// How many more payload bytes can be claimed before `max_payload_bytes` is reached.
@@ -370,16 +354,28 @@ impl InFlight {
 }
 
 /// Computes the concurrency limits of a group of event types from the settings of its handlers.
-fn limits(handlers: &[&Entry], shared: &RelayShared) -> GroupLimits {
+fn limits(handlers: &[&Entry], table: Table, shared: &RelayShared) -> GroupLimits {
     let config = &shared.config;
-    let max_running =
-        handlers.iter().filter_map(|entry| Some(entry.running.as_ref()?.0)).min().unwrap_or(usize::MAX);
+    let max_running = |handlers: &[&Entry]| {
+        handlers.iter().filter_map(|entry| Some(entry.running.as_ref()?.0)).min().unwrap_or(usize::MAX)
+    };
+    let (called, mut direct): (Vec<&Entry>, Vec<&Entry>) =
+        handlers.iter().partition(|entry| table == Table::Deliveries || !entry.is_independent);
+    direct.retain(|entry| entry.allows_direct_calls());
+
+    // Direct calls take other slots, but rows without ordinary handlers end at their pace.
+    let pacing = if called.is_empty() { &direct } else { &called };
     let parallel_rows = |entry: &&Entry| match entry.batch_size {
         // With a single writer, calls may have to wait for each other.
         _ if !shared.store.claims_at_once() => 0,
-        Some(size) if handlers.len() == 1 => size * config.concurrency.min(max_running),
-        None if !entry.takes_slot => (MAX_SLOTLESS_BATCHES * config.batch_size as usize).min(max_running),
+        Some(size) if pacing.len() == 1 => size * config.concurrency.min(max_running(pacing)),
+        None if !entry.takes_slot => {
+            (MAX_SLOTLESS_BATCHES * config.batch_size as usize).min(max_running(pacing))
+        }
         _ => 0,
     };
-    GroupLimits { max_running, parallel_rows: handlers.iter().map(parallel_rows).min().unwrap_or(0) }
+    GroupLimits {
+        max_running: max_running(&called),
+        parallel_rows: pacing.iter().map(parallel_rows).min().unwrap_or(0),
+    }
 }

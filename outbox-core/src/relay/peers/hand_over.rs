@@ -3,13 +3,14 @@
 //! A *delivery* is a copy of an event that waits for one handler, in a second table. A *hand-over* writes it, and counts
 //! as that handler's success for the event's own row. It has these steps:
 //!
-//! 1. `plan` lists the handlers that always get deliveries: independent ones, and those that this relay lacks.
+//! 1. `plan` lists the handlers that are handed events: independent ones, and those that this relay lacks.
 //! 2. After a claim, [`HandOvers::read`] finds the handlers that are *behind*: they still have an open delivery with the
 //!    ordering key of a claimed row. A call would overtake that delivery, so they get another one. So does a handler whose catch-up
 //!    may still queue older events of the key.
-//! 3. [`HandOvers::take`] chooses the handlers of each row. The relay calls only the others.
-//! 4. When the row ends, `in_flight` wraps its next state in `Transition::HandOver`. A batch handler can be called
-//!    directly before that is written (`first_try`), and needs no delivery if that call succeeds.
+//! 3. [`HandOvers::take`] chooses the handlers of each row. The row's task calls only the others. A chosen handler that is independent,
+//!    healthy and not behind gets a `direct` call.
+//! 4. When the row ends, `in_flight` wraps its next state in `Transition::HandOver`, without the handlers whose direct call has
+//!    succeeded.
 //! 5. The store inserts the deliveries in the transaction that marks the row, so a crash leaves both or neither.
 //! 6. A relay that has the handler claims, calls and marks the delivery like any other row.
 //!
@@ -40,6 +41,16 @@ pub(in crate::relay) struct HandOvers<'a> {
     open_keys: BTreeSet<String>,
     /// The rows that a handler doesn't get, because it has had a later one of their key.
     overtaken: Vec<(RowId, &'a str)>,
+    /// The handlers that are called directly unless they are behind, in ascending order.
+    direct: Vec<usize>,
+}
+
+/// The handlers that a row is handed over to.
+#[derive(Default)]
+pub(in crate::relay) struct Chosen {
+    pub(in crate::relay) ids: Vec<String>,
+    /// Those of them that are called directly first, as indexes into the router.
+    pub(in crate::relay) direct: Vec<usize>,
 }
 
 impl<'a> HandOvers<'a> {
@@ -50,9 +61,10 @@ impl<'a> HandOvers<'a> {
         plan: &'a Plan,
         table: Table,
         rows: &[ClaimedRow],
+        direct: Vec<usize>,
     ) -> Option<Self> {
         let mut hand_overs =
-            Self { plan, router: &shared.router, open_keys: BTreeSet::new(), overtaken: Vec::new() };
+            Self { plan, router: &shared.router, open_keys: BTreeSet::new(), overtaken: Vec::new(), direct };
         if table == Table::Deliveries {
             return Some(hand_overs);
         }
@@ -86,7 +98,8 @@ impl<'a> HandOvers<'a> {
                 continue;
             };
             let is_called = |id: &&str| !self.plan.hand_over[route].iter().any(|handed| handed == id);
-            keys.extend(self.with_queues(route).filter(is_called).map(|id| queue_key(id, key)));
+            let direct = self.direct_readers(route).map(|(_, id)| id);
+            keys.extend(self.with_queues(route).filter(is_called).chain(direct).map(|id| queue_key(id, key)));
         }
         keys
     }
@@ -96,19 +109,26 @@ impl<'a> HandOvers<'a> {
         self.router.readers(&self.router.routes()[route]).filter(|id| self.plan.queues.contains(*id))
     }
 
+    /// Returns the index and the id of each handler of an event that can be called directly.
+    fn direct_readers(&self, route: usize) -> impl Iterator<Item = (usize, &str)> {
+        let readers = self.router.routes_in(Table::Outbox).readers(route).iter();
+        let direct = readers.filter(|handler| self.direct.binary_search(handler).is_ok());
+        direct.map(|handler| (*handler, &*self.router.entry(*handler).id))
+    }
+
     /// Returns the handlers that get a delivery of this row, and records them in `row` as done, so that they aren't
     /// called. Rows must be passed in order.
-    pub(in crate::relay) fn take(&mut self, route: usize, row: &mut ClaimedRow) -> Vec<String> {
+    pub(in crate::relay) fn take(&mut self, route: usize, row: &mut ClaimedRow) -> Chosen {
         let overtaken = self.overtaken.iter().filter(|(id, _)| *id == row.id);
         row.progress.extend(overtaken.map(|(_, handler)| ((*handler).to_owned(), HandlerState::Done)));
         if self.plan.queues.is_empty() {
-            return Vec::new();
+            return Chosen::default();
         }
 
         // Begin with the handlers that always get deliveries, and those that are behind.
         let key = row.envelope.ordering_key.as_deref();
         let is_behind = |id: &&str| {
-            key.is_some_and(|key| self.open_keys.contains(&queue_key(id, key)))
+            key.is_some_and(|key| !self.open_keys.is_empty() && self.open_keys.contains(&queue_key(id, key)))
                 || self.plan.is_held(id, &row.envelope)
         };
         let always = self.plan.hand_over[route].iter().map(String::as_str);
@@ -127,9 +147,17 @@ impl<'a> HandOvers<'a> {
             done.extend(self.router.readers(&self.router.routes()[route]).map(str::to_owned));
         }
 
-        // The chosen handlers are behind for the later rows of this key.
-        self.open_keys.extend(key.iter().flat_map(|key| handlers.iter().map(|id| queue_key(id, key))));
+        // A row that has failed or was in a crash gets no direct calls, so that each handler is judged alone.
+        let is_new = (row.attempts, row.crashes, row.replay) == (1, 0, 0) && !only_again;
+        let is_direct =
+            |(_, id): &(usize, &str)| is_new && handlers.iter().any(|chosen| chosen == id) && !is_behind(id);
+        let (direct, direct_ids): (Vec<_>, Vec<_>) = self.direct_readers(route).filter(is_direct).unzip();
+
+        // The other chosen handlers are behind for the later rows of this key.
+        let behind = handlers.iter().filter(|id| !direct_ids.contains(&id.as_str()));
+        let keys: Vec<_> = behind.filter_map(|id| Some(queue_key(id, key?))).collect();
+        self.open_keys.extend(keys);
         row.progress.extend(done.into_iter().map(|id| (id, HandlerState::Done)));
-        handlers
+        Chosen { ids: handlers, direct }
     }
 }

@@ -9,7 +9,7 @@ mod plan;
 mod receivers;
 mod registration;
 
-pub(super) use hand_over::HandOvers;
+pub(super) use hand_over::{Chosen, HandOvers};
 pub(super) use plan::Plan;
 pub(super) use registration::{register_others, rename_problems};
 

@@ -27,7 +27,8 @@ use std::{
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
     pub(super) version: String,
-    /// For each event type of the router, the ids of the handlers that always get a delivery instead of a call.
+    /// For each event type of the router, the ids of the handlers that the row's task never calls. They get a delivery or a
+    /// direct call.
     pub(in crate::relay) hand_over: Vec<Vec<String>>,
     /// For each event type of the router, the handlers that may have begun to take it after other events, each with the latest time
     /// of an event that can be older than its subscription.

@@ -276,8 +276,8 @@ async fn step_after(
     let stored = schedule.message_id(cursor.due);
     // This is checked first, so that a skip between the two reads isn't mistaken for a delivery.
     if schedule.makes_up() {
-        let unfinished = with_time_limit(STORE_TIMEOUT, shared.store.unfinished_rows(stored)).await?;
-        if unfinished.iter().any(|(_, name)| is_awaited(shared, control, name)) {
+        let unfinished = with_time_limit(STORE_TIMEOUT, shared.store.unfinished_rows(&[stored])).await?;
+        if unfinished.iter().any(|row| is_awaited(shared, control, &row.event)) {
             return Ok(Step::Wait);
         }
     }

@@ -3,12 +3,12 @@
 use super::{MemoryStore, Tables};
 use crate::{
     event::MessageId,
-    row::{OperatorAction, OutboxRow},
+    row::OutboxRow,
     store::{
         Ended, RegistryUpdate,
         delivery::{Table, queue_name, split_queue_name},
     },
-    store_rules::{forbidden_call, is_expired, is_open, is_replaceable, new_delivery, set_uncertain},
+    store_rules::{forbidden_call, is_expired, is_open, is_replaceable, set_uncertain},
 };
 use chrono::{DateTime, Utc};
 
@@ -83,15 +83,8 @@ impl Tables {
         self.effects.entry((message, handler.to_owned())).or_insert(forbidden_call(handler, now));
     }
 
-    /// Copies an outbox row into the queue of `handler`, unless that queue already has the message.
-    pub(super) fn add_delivery(
-        &mut self,
-        handler: &str,
-        row: &OutboxRow,
-        operated: Option<OperatorAction>,
-        now: DateTime<Utc>,
-    ) {
-        let delivery = new_delivery(handler, row, operated, now);
+    /// Stores a delivery, unless its queue already has the message.
+    pub(super) fn add_delivery(&mut self, delivery: OutboxRow) {
         let delivered = self.of_message(&delivery.envelope).find(|old| is_replaceable(old)).map(|old| old.id);
         self.delete_with_history(delivered.as_slice());
         if self.of_message(&delivery.envelope).next().is_none() {

@@ -27,13 +27,10 @@ impl MemoryStore {
                 let Some(row) = tables.rows.get_mut(&id) else { continue };
                 let message = row.envelope.message_id;
                 let mut new_id = None;
-                for handler in owed_deliveries(row, &transition) {
+                for delivery in owed_deliveries(row, &transition, now) {
                     let mut deliveries = self.table(Table::Deliveries);
                     new_id = new_id.or(deliveries.reassign_colliding_id(row));
-                    deliveries.add_delivery(handler, row, None, now);
-                    if let Some(error) = transition.uncertain(handler) {
-                        deliveries.set_uncertain(handler, row, error);
-                    }
+                    deliveries.add_delivery(delivery);
                 }
                 let is_deleted = is_deleted_by(row, &transition);
                 let failed = apply(row, &transition, now);

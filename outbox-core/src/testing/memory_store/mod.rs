@@ -27,13 +27,13 @@ use crate::{
         Announcement, ClaimRequest, Claimed, Control, Effect, EffectChange, HandlerSets, LiveRelay, Mark,
         MarkReport, OutboxStore, Pause, PauseEntry, PermitRequest, Permits, Purge, PurgeReport, PurgeTarget,
         Registry, RegistryUpdate, Renewal, RenewalReport, RetryFailing, RetryReport, ScheduleAdvance,
-        ScheduleCursors, Selection, StoreError,
+        ScheduleCursors, Selection, StoreError, UnfinishedRow,
         catch_up::{Job, Step},
         delivery::Table,
     },
     store_rules::{
         HistoryEntry, after, age, before, is_ahead, is_expired, is_open, make_due, new_row, retry_early,
-        waits_until,
+        unfinished, waits_until,
     },
     wake::OutboxName,
 };
@@ -345,15 +345,15 @@ impl OutboxStore for MemoryStore {
         Ok(self.lock().schedules.clone())
     }
 
-    async fn unfinished_rows(&self, message: MessageId) -> Result<Vec<(RowId, EventName)>, StoreError> {
+    async fn unfinished_rows(&self, messages: &[MessageId]) -> Result<Vec<UnfinishedRow>, StoreError> {
         let mut found = Vec::new();
         for table in Table::ALL {
             let stored = self.table(table);
             let rows = stored
                 .rows
                 .values()
-                .filter(|row| row.envelope.message_id == message && row.finished_at.is_none());
-            found.extend(rows.map(|row| (table.id(row.id), row.envelope.event_name())));
+                .filter(|row| messages.contains(&row.envelope.message_id) && row.finished_at.is_none());
+            found.extend(rows.map(|row| unfinished(table, row)));
         }
         Ok(found)
     }

@@ -3,8 +3,8 @@
 use super::MemoryStore;
 use crate::{
     handler::{HandledRow, HandlerError},
-    row::{HandlerState, Transition},
-    store::delivery::Table,
+    row::{HandlerState, OutboxRow, Transition},
+    store::delivery::{Table, split_queue_name},
     store_rules::apply,
 };
 
@@ -17,12 +17,17 @@ impl MemoryStore {
     /// If the lease of a row was lost, or the success was already recorded for only some of the rows.
     #[doc(hidden)]
     pub fn commit_progress(&self, handled: &HandledRow) -> Result<bool, HandlerError> {
-        let HandledRow { row, others, token, handler, dispatch } = handled;
-        let now = self.now();
-        let table = Table::of(*row);
+        let HandledRow { row, others, token, handler, dispatch, moved } = handled;
+        let (now, table) = (self.now(), Table::of(*row));
         let ids: Vec<_> = [row].into_iter().chain(others).map(|id| table.id(*id)).collect();
         let mut tables = self.table(table);
-        let rows = ids.iter().filter_map(|id| tables.rows.get(id));
+        let mut deliveries = (!moved.is_empty()).then(|| self.table(Table::Deliveries));
+        let is_moved = |row: &&mut OutboxRow| {
+            moved.contains(&row.envelope.message_id)
+                && split_queue_name(&row.envelope.event_type).is_some_and(|(id, _)| id == &**handler)
+        };
+        let moved = deliveries.iter_mut().flat_map(|tables| tables.rows.values_mut()).filter(is_moved);
+        let rows = tables.rows.values_mut().filter(|row| ids.contains(&row.id)).chain(moved);
         let leased = rows.filter(|row| row.lease.as_ref().is_some_and(|lease| lease.token == *token));
         let (done, open): (Vec<_>, Vec<_>) = leased.partition(|row| row.progress.contains_key(&**handler));
         if done.len() == ids.len() {
@@ -31,7 +36,7 @@ impl MemoryStore {
         if open.len() < ids.len() {
             return Err(HandlerError::lease_lost("the lease was lost, so the transaction was rolled back"));
         }
-        for row in tables.rows.values_mut().filter(|row| ids.contains(&row.id)) {
+        for row in open {
             if dispatch.is_some() {
                 apply(row, &Transition::Dispatched, now);
             } else {

@@ -24,7 +24,10 @@ use outbox_core::{
 };
 use sea_orm::{ConnectionTrait, DbErr};
 use serde_json::json;
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 use uuid::Uuid;
 
 /// Copies outbox rows into the deliveries table, once for each handler. It inserts in id order, which
@@ -32,10 +35,11 @@ use uuid::Uuid;
 /// A catch-up can raise it.
 const COPY: &str = "INSERT INTO {deliveries} (message_id, event_type, event_version, aggregate_type, aggregate_id,
         aggregate_version, ordering_key, ordered, correlation_id, causation_id, occurred_at, created_at, payload_bytes, claims,
-        headers, payload, available_at, turn_at, give_up_at, operated_by, operator_reason)
+        headers, payload, available_at, turn_at, give_up_at, operated_by, operator_reason,
+        status, attempts, claimed_by, lease_token, lease_expires_at)
     SELECT o.message_id, {queue_name o.event_type}, o.event_version, o.aggregate_type, o.aggregate_id,
            o.aggregate_version, {queue_key o.ordering_key}, o.ordered, o.correlation_id, o.causation_id, o.occurred_at, o.created_at,
-           o.payload_bytes, CASE :raised WHEN 1 = 1 THEN o.claims END, :headers, o.payload, :now, :now, :rest
+           o.payload_bytes, CASE :raised WHEN 1 = 1 THEN :claims END, :headers, o.payload, :now, :now, :rest, :state
       FROM {outbox} AS o{by_id} CROSS JOIN (:queues) AS q WHERE o.id {ids} ORDER BY o.id
     {unless_stored}";
 
@@ -164,20 +168,34 @@ pub(super) async fn delete_delivered(
     Ok(())
 }
 
+/// Why deliveries are stored.
+pub(in crate::store) enum Purpose<'a> {
+    /// A relay hands events over. If it has called the handlers already, it holds the deliveries for the time `lease`.
+    HandOver { lease: Option<Duration> },
+    /// An operator has asked for the events, so their deliveries ignore `give_up_after`. `raised` lists the rows whose deliveries
+    /// continue from another fencing token than their own, by that token.
+    CatchUp { by: &'a str, reason: Option<&'a str>, raised: BTreeMap<i64, Vec<i64>> },
+}
+
 /// Copies outbox rows into the deliveries table, once for each handler. Skips rows that were already copied.
-/// `operator` holds the name and reason of an operator's request; such deliveries ignore `give_up_after`. `raised` lists the
-/// rows whose deliveries continue from another fencing token than their own, by that token.
 pub(in crate::store) async fn hand_over(
     store: &SeaOrmStore,
     tx: &GuardedTransaction,
     handlers: &[&str],
     rows: &[RowId],
-    operator: Option<(&str, Option<&str>)>,
-    raised: BTreeMap<i64, Vec<i64>>,
+    purpose: Purpose<'_>,
 ) -> Result<(), DbErr> {
     if rows.is_empty() {
         return Ok(());
     }
+    let (lease, operator, raised) = match purpose {
+        Purpose::HandOver { lease } => (lease, None, BTreeMap::new()),
+        Purpose::CatchUp { by, reason, raised } => (None, Some((by, reason)), raised),
+    };
+    let state = lease.map_or(Param::Sql("'pending', 0, NULL, NULL, NULL"), |lease| {
+        let ends = Params::default().with("ends", store.later(lease));
+        Param::Each("'claimed', 1, o.claimed_by, o.lease_token, :ends", vec![ends])
+    });
     let rest = operator.map_or(Param::Sql("o.give_up_at, NULL, NULL"), |(by, reason)| {
         Param::Each("NULL, :by, :reason", vec![Params::default().with("by", by).with("reason", reason)])
     });
@@ -195,12 +213,13 @@ pub(in crate::store) async fn hand_over(
         .with("queues", Param::Union(QUEUE, handlers.iter().map(queue).collect()))
         .with("queue", Param::Sql("q.name_prefix"))
         .with("queue_key", Param::Sql("q.key_prefix"))
+        .with("claims", Param::Sql(if lease.is_some() { "o.claims + 1" } else { "o.claims" }))
+        .with("state", state)
         .with("rest", rest);
     store.execute(tx, COPY, &params).await.map(drop)
 }
 
-/// Flags a new delivery as possibly handled already, so that the handler isn't called again; see
-/// `Transition::Uncertain`.
+/// Flags a new delivery as possibly handled already, so that the handler isn't called again.
 pub(in crate::store) async fn set_uncertain(
     store: &SeaOrmStore,
     tx: &GuardedTransaction,

@@ -7,7 +7,7 @@
 //! Usually one statement dispatches all rows of a claim, or none. Everything else is a transaction, which first locks the rows.
 //! That includes a *hand-over*, whose deliveries are stored together with the mark of their event: [`lock_and_hand_over`].
 
-use super::deliveries::{delete_delivered, hand_over, open_queues, reassign_reused_ids, set_uncertain};
+use super::deliveries::{Purpose, delete_delivered, hand_over, open_queues, reassign_reused_ids};
 use crate::{
     connection::GuardedTransaction,
     sql::{Fault, RejectedText, fault, is_lock_conflict, rejected_text, template::Params},
@@ -260,18 +260,12 @@ async fn mark_locked(store: &SeaOrmStore, marks: &[&Mark]) -> Result<u64, DbErr>
 }
 
 fn fit_errors(transition: &mut Transition, rejected: RejectedText) {
-    match transition {
-        Transition::HandOver { then, .. } => fit_errors(then, rejected),
-        Transition::Uncertain { error, then, .. } => {
-            fit(error, rejected);
-            fit_errors(then, rejected);
-        }
-        Transition::Retry { outcome, .. } | Transition::Wait { outcome, .. } | Transition::Dead(outcome) => {
-            let last = outcome.last_error.iter_mut().map(|(_, error)| error);
-            last.chain(outcome.failed.iter_mut().map(|failed| &mut failed.error))
-                .for_each(|error| fit(error, rejected));
-        }
-        _ => {}
+    if let Transition::Retry { outcome, .. } | Transition::Wait { outcome, .. } | Transition::Dead(outcome) =
+        transition.of_row_mut()
+    {
+        let last = outcome.last_error.iter_mut().map(|(_, error)| error);
+        last.chain(outcome.failed.iter_mut().map(|failed| &mut failed.error))
+            .for_each(|error| fit(error, rejected));
     }
 }
 
@@ -356,31 +350,28 @@ async fn lock_and_hand_over(
     let has_earlier = reassign_reused_ids(store, tx, &handed.map(|mark| mark.id).collect::<Vec<_>>()).await?;
 
     // Find the rows that each handler is owed. Handlers with the same rows share an INSERT.
-    let mut handlers_of = BTreeMap::<Vec<RowId>, Vec<&str>>::new();
-    let mut uncertain = Vec::new();
+    let mut handlers_of = BTreeMap::<_, Vec<&str>>::new();
     for handler in &queues {
-        // A first try can have committed after the relay gave it up.
+        // The transaction of a direct call can have committed without the relay knowing.
         let is_owed = |mark: &&Mark| {
             mark.transition.handed_over().contains(handler)
                 && leased[&mark.id].get(handler) != Some(&HandlerState::Done)
         };
-        let owed: Vec<_> = writable.iter().filter(is_owed).collect();
-        let rows: Vec<_> = owed.iter().map(|mark| mark.id).collect();
-        if has_earlier {
-            delete_delivered(store, tx, handler, &rows).await?;
+        let mut rows_by_lease = BTreeMap::<_, Vec<_>>::new();
+        for mark in writable.iter().filter(is_owed) {
+            rows_by_lease.entry(mark.transition.lease_of(handler)).or_default().push(mark.id);
         }
-        handlers_of.entry(rows).or_default().push(handler);
-        uncertain.extend(
-            owed.iter().filter_map(|mark| Some((handler, mark.id, mark.transition.uncertain(handler)?))),
-        );
+        for (lease, rows) in rows_by_lease {
+            if has_earlier {
+                delete_delivered(store, tx, handler, &rows).await?;
+            }
+            handlers_of.entry((lease, rows)).or_default().push(handler);
+        }
     }
 
-    // Insert the deliveries, and flag those whose first try may have had its effect.
-    for (rows, handlers) in handlers_of {
-        hand_over(store, tx, &handlers, &rows, None, BTreeMap::new()).await?;
-    }
-    for (handler, row, error) in uncertain {
-        set_uncertain(store, tx, handler, row, error).await?;
+    // Insert the leased deliveries first, because they come first in their keys.
+    for ((lease, rows), handlers) in handlers_of.into_iter().rev() {
+        hand_over(store, tx, &handlers, &rows, Purpose::HandOver { lease }).await?;
     }
     Ok((writable, lost))
 }

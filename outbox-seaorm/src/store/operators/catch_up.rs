@@ -11,7 +11,7 @@ use crate::{
         conflict::retried,
         control::{deletions, jobs},
         convert::{event_name, progress, receivers, store_error},
-        finishing::deliveries::{OPEN, hand_over, open_queues, reassign_reused_ids, set_uncertain},
+        finishing::deliveries::{OPEN, Purpose, hand_over, open_queues, reassign_reused_ids, set_uncertain},
         unhandled,
     },
 };
@@ -274,8 +274,8 @@ async fn replace(
         store.of(Table::Deliveries).execute(tx, DELETE, &replaced).await?;
     }
     reassign_reused_ids(store, tx, chosen).await?;
-    let operator = Some((&*step.job.by, step.job.reason.as_deref()));
-    hand_over(store, tx, &[&step.job.handler], chosen, operator, raised).await?;
+    let purpose = Purpose::CatchUp { by: &step.job.by, reason: step.job.reason.as_deref(), raised };
+    hand_over(store, tx, &[&step.job.handler], chosen, purpose).await?;
     if events.is_empty() {
         return Ok(true);
     }

@@ -39,7 +39,7 @@ mod plain;
 mod unseen;
 
 /// Batches that are called before their events are handed over.
-mod first_tries;
+mod direct_calls;
 
 /// Messages that a consumer receives twice.
 mod received;

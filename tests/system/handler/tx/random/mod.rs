@@ -31,7 +31,7 @@ use std::{
 };
 use tokio::time::sleep;
 
-for_each_database!(random_handlers_harm_nothing_else, random_handlers_harm_nothing_else_in_first_tries);
+for_each_database!(random_handlers_harm_nothing_else, random_handlers_harm_nothing_else_in_direct_calls);
 
 const GOOD_EVENTS_PER_SEED: u32 = 2;
 const POOL: u32 = 8;
@@ -51,7 +51,7 @@ impl Kind {
         outbox_tests::seeds::chosen_by("OUTBOX_TEST_TX_SEEDS", usual)
     }
 
-    /// The seeds that share a relay and a pool. After a first try has failed, its relay makes none for a while.
+    /// The seeds that share a relay and a pool. After a direct batch has failed, no commit marks its rows for a while.
     fn seeds_of_a_round(self) -> u32 {
         if self == Self::Single { 100 } else { 5 }
     }
@@ -61,11 +61,11 @@ async fn random_handlers_harm_nothing_else(database: &TestDatabase) {
     assert_eq!(run_seeds(database, Kind::Single).await, 0);
 }
 
-async fn random_handlers_harm_nothing_else_in_first_tries(database: &TestDatabase) {
+async fn random_handlers_harm_nothing_else_in_direct_calls(database: &TestDatabase) {
     assert_ne!(run_seeds(database, Kind::Batches).await, 0);
 }
 
-/// Returns how many seeds had a first try.
+/// Returns how many seeds had a direct call.
 async fn run_seeds(database: &TestDatabase, kind: Kind) -> u32 {
     Effects::new(database).await.pool.close().await.unwrap();
     for sql in [
@@ -80,19 +80,19 @@ async fn run_seeds(database: &TestDatabase, kind: Kind) -> u32 {
     if database.backend.has_concurrent_writers() {
         holder.execute_unprepared("UPDATE counters SET n = 1 WHERE id = 0").await.unwrap();
     }
-    let (all, mut first_tries) = (kind.seeds(), 0);
+    let (all, mut direct_calls) = (kind.seeds(), 0);
     for first in all.clone().step_by(kind.seeds_of_a_round() as usize) {
         let calls = Arc::new(Calls::new(database.backend));
         let violations =
             round(database, kind, first..all.end.min(first + kind.seeds_of_a_round()), &calls).await;
         assert!(violations.is_empty(), "{}", violations.join("\n"));
-        first_tries += calls.first_tries.load(SeqCst);
+        direct_calls += calls.direct_calls.load(SeqCst);
         for table in ["effects", "orders", "outbox", "outbox_deliveries"] {
             database.db.execute_unprepared(&format!("DELETE FROM {table}")).await.unwrap();
         }
     }
     holder.rollback().await.unwrap();
-    first_tries
+    direct_calls
 }
 
 /// Returns the broken promises.
@@ -179,7 +179,7 @@ async fn behave(event: &NoteTaken, tx: &Tx, calls: &Calls) -> Fine {
 async fn random_batch(batch: Batch<OrderNumbered>, tx: Tx, State(calls): State<Arc<Calls>>) -> Fine {
     let (event, message) = &batch[0];
     // A delivery goes on with the tokens of its event.
-    calls.first_tries.fetch_add(u32::from(message.fencing_token() == 1), SeqCst);
+    calls.direct_calls.fetch_add(u32::from(message.fencing_token() == 1), SeqCst);
     calls.call(event.number, &tx).await
 }
 

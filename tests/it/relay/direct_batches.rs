@@ -1,7 +1,9 @@
+//! Direct calls of a batch handler with a transaction.
+
 use super::builds::{Behaviour, Log, Step, relay, run, steps};
 use outbox_core::{
-    Batch, BatchArgument, Call, ErrorClass, FromMessage, HandlerError, MessageContext, OutboxOperator,
-    OutboxStore, RelayConfig, Requirement, Retention, Router, RouterBuilder, State, Status,
+    Batch, BatchArgument, Call, ErrorClass, FromMessage, HandlerError, OutboxOperator, OutboxStore,
+    RelayConfig, Requirement, Retention, Router, RouterBuilder, State, Status,
     observe::{AttemptResult, Observed},
     operate::Pause,
     spi::{ClaimRequest, Dispatch, Finish, HandledRow, HandlerFuture, Mark, Transition},
@@ -45,7 +47,7 @@ enum Fate {
     CommitsAfter(Duration),
 }
 
-/// Chooses by the numbers of a call, and by whether it is a first try.
+/// Chooses by the numbers of a call, and by whether it is direct.
 type Fates = dyn Fn(&[u32], bool) -> Fate + Send + Sync;
 
 /// A batch handler whose transaction is committed to the store in memory.
@@ -53,9 +55,10 @@ type Fates = dyn Fn(&[u32], bool) -> Fate + Send + Sync;
 struct Ledger {
     store: MemoryStore,
     fates: Arc<Fates>,
-    /// The numbers of each first try.
-    tries: Arc<Mutex<Vec<Vec<u32>>>>,
-    calls: Arc<AtomicU64>,
+    /// The numbers of each direct call.
+    direct: Arc<Mutex<Vec<Vec<u32>>>>,
+    /// The events of all calls.
+    events: Arc<AtomicU64>,
     booked: Arc<Mutex<Vec<u32>>>,
 }
 
@@ -99,13 +102,10 @@ impl Finish for Transaction {
 
 async fn book(batch: Batch<Step>, State(ledger): State<Ledger>, tx: Tx) -> Result<(), HandlerError> {
     let numbers: Vec<_> = batch.events().map(|step| step.number).collect();
-    let is_of_event = |message: &MessageContext| {
-        ledger.store.deliveries().iter().all(|row| row.envelope.message_id != message.message_id())
-    };
-    let is_first_try = is_of_event(&batch[0].1);
-    ledger.tries.lock().unwrap().extend(is_first_try.then(|| numbers.clone()));
-    ledger.calls.fetch_add(1, SeqCst);
-    let fate = (ledger.fates)(&numbers, is_first_try);
+    let is_direct = batch[0].1.is_first_claim();
+    ledger.direct.lock().unwrap().extend(is_direct.then(|| numbers.clone()));
+    ledger.events.fetch_add(numbers.len() as u64, SeqCst);
+    let fate = (ledger.fates)(&numbers, is_direct);
     match fate {
         Fate::Takes(time) => sleep(time).await,
         Fate::Fails => return Err(HandlerError::transient("it has a bug")),
@@ -121,12 +121,12 @@ async fn book(batch: Batch<Step>, State(ledger): State<Ledger>, tx: Tx) -> Resul
 impl Ledger {
     fn new(fates: impl Fn(&[u32], bool) -> Fate + Send + Sync + 'static) -> Self {
         let (store, fates) = (MemoryStore::default(), Arc::new(fates));
-        Self { store, fates, tries: Arc::default(), calls: Arc::default(), booked: Arc::default() }
+        Self { store, fates, direct: Arc::default(), events: Arc::default(), booked: Arc::default() }
     }
 
-    /// Only first tries have this fate.
-    fn whose_try(fate: Fate) -> Self {
-        Self::new(move |_, is_first_try| if is_first_try { fate } else { Fate::Succeeds })
+    /// Only direct calls have this fate.
+    fn whose_direct_call(fate: Fate) -> Self {
+        Self::new(move |_, is_direct| if is_direct { fate } else { Fate::Succeeds })
     }
 
     fn commit(&self, handled: &HandledRow, numbers: Vec<u32>) -> Result<(), HandlerError> {
@@ -149,8 +149,8 @@ impl Ledger {
         run(&self.store, "shop", self.add_to(router)).await
     }
 
-    fn tries(&self) -> Vec<Vec<u32>> {
-        self.tries.lock().unwrap().clone()
+    fn direct(&self) -> Vec<Vec<u32>> {
+        self.direct.lock().unwrap().clone()
     }
 
     async fn until_dispatched(&self) {
@@ -194,44 +194,44 @@ async fn a_healthy_batch_handler_needs_neither_deliveries_nor_marks() {
         let (relay, counts) = run_observed(&ledger, Router::builder());
         ledger.assert_booked(0..300, keys).await;
         relay.stop().await;
-        assert_eq!(ledger.tries().iter().flatten().count(), 300, "{keys} keys");
-        assert!(ledger.tries().iter().all(|numbers| numbers.len() <= 10) && ledger.tries().len() <= 60);
+        assert_eq!(ledger.direct().iter().flatten().count(), 300, "{keys} keys");
+        assert!(ledger.direct().iter().all(|numbers| numbers.len() <= 10) && ledger.direct().len() <= 60);
         assert!(ledger.store.rows().iter().all(|row| row.progress.is_empty()), "the commits were the marks");
         assert_eq!(counts.each_ref().map(|count| count.load(SeqCst)), [300, 0]);
     }
 }
 
 #[outbox_tests::test(start_paused = true)]
-async fn a_first_try_that_fails_holds_up_no_other_handler_for_long() {
+async fn a_batch_that_fails_or_hangs_holds_up_no_other_handler_for_a_second() {
     for fate in [Fate::Fails, Fate::Panics, Fate::Hangs] {
         let (ledger, log, began) = (Ledger::new(move |_, _| fate), Log::default(), Instant::now());
         ledger.append(0..1_000, 2);
         let relay = ledger.run(log.router(&[INDEX])).await;
         ledger.until_dispatched().await;
-        let limit = Duration::from_secs(if fate == Fate::Hangs { 31 } else { 1 });
-        assert!(began.elapsed() < limit, "{fate:?}: {:?}", began.elapsed());
+        assert!(began.elapsed() < Duration::from_secs(1), "{fate:?}: {:?}", began.elapsed());
         relay.stop().await;
         log.assert_in_order(INDEX, 0..1_000, 2);
-        assert_eq!((ledger.tries().len(), ledger.store.deliveries().len()), (2, 1_000), "{fate:?}");
+        assert_eq!(ledger.store.deliveries().len(), 1_000, "{fate:?}");
         assert!(ledger.store.rows().iter().all(|row| row.attempts == 1 && row.last_error.is_none()));
     }
 }
 
 #[outbox_tests::test(start_paused = true)]
-async fn a_key_goes_on_with_deliveries_after_its_first_failed_batch() {
+async fn a_failed_batch_is_handled_one_by_one_until_its_bad_event() {
     let ledger = Ledger::new(
-        |numbers, is_try| if is_try && numbers.contains(&15) { Fate::Fails } else { Fate::Succeeds },
+        |numbers, is_direct| if is_direct && numbers.contains(&12) { Fate::Fails } else { Fate::Succeeds },
     );
     ledger.append(0..50, 1);
     let relay = ledger.run(Router::builder()).await;
     ledger.assert_booked(0..50, 1).await;
     relay.stop().await;
-    assert_eq!(ledger.tries(), [0..10, 10..20].map(Vec::from_iter));
+    assert_eq!(ledger.direct(), [0..10, 10..20, 10..11, 11..12, 12..13].map(Vec::from_iter));
+    assert_eq!(ledger.store.deliveries().iter().map(|row| row.attempts).collect::<Vec<_>>(), [2]);
 }
 
 /// The relay that makes the delivery is another one, so the second relay knows of no trouble.
 #[outbox_tests::test(start_paused = true)]
-async fn a_first_try_overtakes_no_delivery_of_its_key() {
+async fn a_direct_call_overtakes_no_delivery_of_its_key() {
     let ledger = Ledger::new(|numbers, _| if numbers.contains(&0) { Fate::Fails } else { Fate::Succeeds });
     ledger.append(0..1, 2);
     let relay = ledger.run(Router::builder()).await;
@@ -245,9 +245,9 @@ async fn a_first_try_overtakes_no_delivery_of_its_key() {
     assert_eq!(*ledger.booked.lock().unwrap(), [1, 3]);
 }
 
-/// An event that is retried gets no first try. Its delivery isn't stored yet when the next one has ended.
+/// An event that is retried gets no direct call. Its delivery isn't stored yet when the next one has ended.
 #[outbox_tests::test(start_paused = true)]
-async fn a_first_try_overtakes_no_hand_over_of_its_run() {
+async fn a_direct_call_overtakes_no_hand_over_of_its_run() {
     for call in [Duration::ZERO, Duration::from_millis(2)] {
         let (ledger, log) = (Ledger::new(|_, _| Fate::Succeeds), Log::default());
         log.set(INDEX, Behaviour::Take(call));
@@ -260,13 +260,13 @@ async fn a_first_try_overtakes_no_hand_over_of_its_run() {
         let relay = ledger.run(log.router(&[INDEX])).await;
         ledger.assert_booked(0..5, 1).await;
         relay.stop().await;
-        assert_eq!(ledger.tries().len(), 0);
+        assert_eq!(ledger.direct().len(), 0);
     }
 }
 
-/// The second event is retried, and waits with the third for the first try of the first.
+/// The second event is retried, and waits with the third for the direct call of the first.
 #[outbox_tests::test(start_paused = true)]
-async fn a_row_without_a_first_try_ends_the_tries_of_its_run() {
+async fn a_row_without_a_direct_call_ends_those_of_its_run() {
     let ledger = Ledger::new(|_, _| Fate::Succeeds);
     ledger.append(0..3, 1);
     let request = ClaimRequest { routes: &[steps(0..1, 1)[0].event_name()], ..request(2) };
@@ -279,7 +279,7 @@ async fn a_row_without_a_first_try_ends_the_tries_of_its_run() {
     let relay = ledger.run(Router::builder()).await;
     ledger.assert_booked(0..3, 1).await;
     relay.stop().await;
-    assert_eq!(ledger.tries(), [[0]]);
+    assert_eq!(ledger.direct(), [[0]]);
 }
 
 #[outbox_tests::test(start_paused = true)]
@@ -288,27 +288,27 @@ async fn a_commit_without_an_answer_counts_once_before_and_after_the_hand_over()
     for fate in [Fate::LosesAnswer, Fate::CommitsAfter(soon), Fate::CommitsAfter(late)] {
         // With a second handler to hand over to, the commit stores only the progress.
         for others in [&[][..], &[INDEX]] {
-            let (ledger, log) = (Ledger::whose_try(fate), Log::default());
+            let (ledger, log) = (Ledger::whose_direct_call(fate), Log::default());
             let router = others.iter().fold(log.router(others), |router, id| router.independent(id));
             ledger.append(0..30, 2);
             let (relay, counts) = run_observed(&ledger, router);
             ledger.assert_booked(0..30, 2).await;
             relay.stop().await;
-            assert_eq!((ledger.tries().len(), counts[1].load(SeqCst)), (2, 0), "{fate:?}, {others:?}");
+            assert_eq!(counts[1].load(SeqCst), 0, "no lease counts as lost: {fate:?}, {others:?}");
         }
     }
 }
 
 #[outbox_tests::test(start_paused = true)]
-async fn an_uncertain_first_try_is_not_repeated_and_blocks_only_its_handler() {
-    let (ledger, log) = (Ledger::whose_try(Fate::IsUncertain), Log::default());
+async fn an_uncertain_direct_call_is_not_repeated_and_blocks_only_its_handler() {
+    let (ledger, log) = (Ledger::whose_direct_call(Fate::IsUncertain), Log::default());
     ledger.append(0..6, 2);
     let relay = ledger.run(log.router(&[INDEX])).await;
     sleep(Duration::from_mins(1)).await;
     let dead: Vec<_> =
         ledger.store.deliveries().into_iter().filter(|row| row.status == Status::Dead).collect();
     let classes: Vec<_> = dead.iter().map(|row| row.last_error.as_ref().unwrap().0).collect();
-    assert_eq!((classes, ledger.calls.load(SeqCst)), (vec![ErrorClass::Uncertain; 2], 1));
+    assert_eq!((classes, ledger.events.load(SeqCst)), (vec![ErrorClass::Uncertain; 2], 6));
     log.assert_in_order(INDEX, 0..6, 2);
     for row in dead {
         ledger.store.replay(row.id, "ann", None).await.unwrap();
@@ -318,8 +318,8 @@ async fn an_uncertain_first_try_is_not_repeated_and_blocks_only_its_handler() {
 }
 
 #[outbox_tests::test(start_paused = true)]
-async fn the_dead_letter_of_an_uncertain_first_try_is_reported_with_its_class_and_handler() {
-    let (ledger, (sender, mut letters)) = (Ledger::whose_try(Fate::IsUncertain), unbounded_channel());
+async fn the_dead_letter_of_an_uncertain_direct_call_is_reported_with_its_class_and_handler() {
+    let (ledger, (sender, mut letters)) = (Ledger::whose_direct_call(Fate::IsUncertain), unbounded_channel());
     ledger.append(0..1, 1);
     let relay = relay(&ledger.store, "shop", ledger.add_to(Router::builder()))
         .on_dead_letter(move |letter| sender.send((letter.class, letter.handler.clone())).unwrap());
@@ -364,58 +364,73 @@ async fn a_slow_handler_gets_deliveries_until_it_is_fast_again() {
         ledger.assert_booked(0..number + 1, 1).await;
     }
     relay.stop().await;
-    assert_eq!(ledger.tries(), [[0], [4]]);
+    assert_eq!(ledger.direct(), [[0], [4]]);
 }
 
-/// The calls outlast the lease. Meanwhile, the rows of later batches wait, and the first try of a second handler ends.
+/// The calls outlast the lease. One of the other handlers is down, and the other one ends the rows of a batch at different times.
 #[outbox_tests::test(start_paused = true)]
-async fn a_slow_first_try_is_not_cancelled_and_no_call_is_repeated() {
-    let ledger = Ledger::whose_try(Fate::Takes(Duration::from_secs(29)));
-    let log = Log::default();
-    ledger.append(0..40, 2);
-    let config = RelayConfig { lease: Duration::from_secs(9), ..RelayConfig::default() };
-    let quick = async |_: Batch<Step>, _: Tx| Err::<(), _>(HandlerError::unavailable("it is down"));
-    let router = ledger.add_to(log.router(&[INDEX])).on_batch("audit.record", 10, quick);
-    let relay = Running::start(relay(&ledger.store, "shop", router).with_config(config));
-    until("all are booked", async || ledger.booked.lock().unwrap().len() == 40).await;
-    relay.stop().await;
-    log.assert_in_order(INDEX, 0..40, 2);
-    assert_eq!((ledger.tries().len(), ledger.calls.load(SeqCst)), (2, 4));
-    assert!(ledger.store.rows().iter().all(|row| row.claims == 1));
+async fn a_slow_batch_commits_to_its_deliveries_and_is_not_repeated() {
+    for millis in [500, 801, 803, 806, 29_000] {
+        let ledger = Ledger::whose_direct_call(Fate::Takes(Duration::from_millis(millis)));
+        let log = Log::default();
+        log.set(INDEX, Behaviour::Take(Duration::from_millis(1)));
+        ledger.append(0..40, 2);
+        let config = RelayConfig { lease: Duration::from_secs(9), ..RelayConfig::default() };
+        let quick = async |_: Batch<Step>, _: Tx| Err::<(), _>(HandlerError::unavailable("it is down"));
+        let router = ledger.add_to(log.router(&[INDEX])).on_batch("audit.record", 10, quick);
+        let relay = Running::start(relay(&ledger.store, "shop", router).with_config(config));
+        until("all are booked", async || ledger.booked.lock().unwrap().len() == 40).await;
+        relay.stop().await;
+        log.assert_in_order(INDEX, 0..40, 2);
+        assert_eq!(ledger.events.load(SeqCst), 40, "{millis} ms");
+        assert!(ledger.store.rows().iter().all(|row| row.claims == 1));
+    }
 }
 
 #[outbox_tests::test(start_paused = true)]
-async fn a_first_try_that_is_still_running_stops_further_ones() {
-    let ledger = Ledger::whose_try(Fate::Hangs);
+async fn a_direct_call_that_is_still_running_stops_further_ones() {
+    let ledger = Ledger::whose_direct_call(Fate::Hangs);
     ledger.append(0..1, 2);
     let relay = ledger.run(Router::builder()).await;
     sleep(Duration::from_secs(2)).await;
     ledger.append(1..2, 2);
     ledger.assert_booked(0..2, 2).await;
     relay.stop().await;
-    assert_eq!(ledger.tries(), [[0]]);
+    assert_eq!(ledger.direct(), [[0]]);
 }
 
 #[outbox_tests::test(start_paused = true)]
-async fn a_handler_with_a_long_timeout_gets_no_first_try() {
-    let [short, long] = [30, 31].map(Duration::from_secs);
-    for (router, handler_timeout) in
-        [(Router::builder().timeout(BOOK, long), short), (Router::builder(), long)]
-    {
-        let ledger = Ledger::new(|_, _| Fate::Succeeds);
-        ledger.append(0..4, 2);
-        let config = RelayConfig { handler_timeout, ..RelayConfig::default() };
-        let relay = Running::start(relay(&ledger.store, "shop", ledger.add_to(router)).with_config(config));
-        ledger.assert_booked(0..4, 2).await;
-        relay.stop().await;
-        assert_eq!(ledger.tries().len(), 0);
+async fn a_transaction_with_a_snapshot_gets_deliveries() {
+    struct Snapshot;
+    impl FromMessage for Snapshot {
+        fn from_message(_: &Call) -> Result<Self, HandlerError> {
+            Ok(Self)
+        }
+
+        fn requires() -> Vec<Requirement> {
+            vec![Requirement::state::<Ledger>().with_snapshot()]
+        }
     }
+    impl BatchArgument for Snapshot {}
+
+    let ledger = Ledger::new(|_, _| Fate::Succeeds);
+    ledger.append(0..4, 2);
+    let router = Router::builder().state(ledger.clone());
+    let relay = run(
+        &ledger.store,
+        "shop",
+        router.on_batch(BOOK, 10, |batch, ledger, tx, _: Snapshot| book(batch, ledger, tx)),
+    )
+    .await;
+    ledger.assert_booked(0..4, 2).await;
+    relay.stop().await;
+    assert_eq!(ledger.direct().len(), 0);
 }
 
 #[outbox_tests::test(start_paused = true)]
-async fn observers_see_a_failed_first_try() {
+async fn observers_see_a_failed_batch() {
     for (fate, class) in [(Fate::Fails, ErrorClass::Transient), (Fate::Hangs, ErrorClass::Timeout)] {
-        let ledger = Ledger::whose_try(fate);
+        let ledger = Ledger::new(move |numbers, _| if numbers.len() > 1 { fate } else { Fate::Succeeds });
         let (sender, results) = std::sync::mpsc::channel();
         ledger.append(0..2, 1);
         let relay = Running::start(relay(&ledger.store, "shop", ledger.add_to(Router::builder())).observe(
@@ -432,18 +447,20 @@ async fn observers_see_a_failed_first_try() {
 }
 
 #[outbox_tests::test(start_paused = true)]
-async fn a_stop_that_interrupts_a_first_try_keeps_the_results_of_the_others() {
+async fn a_stop_that_interrupts_a_direct_call_keeps_the_results_of_the_others() {
     let ledger = Ledger::new(|numbers, _| if numbers[0] == 0 { Fate::Hangs } else { Fate::IsUncertain });
     ledger.append(0..20, 2);
     let relay = ledger.run(Router::builder()).await;
-    until("both batches have begun", async || ledger.tries().len() == 2).await;
+    until("both batches have begun", async || ledger.direct().len() == 2).await;
     relay.stop().await;
     let errors = ledger.store.deliveries().into_iter().filter_map(|row| row.last_error);
-    assert_eq!(errors.map(|(class, _)| class).collect::<Vec<_>>(), [ErrorClass::Uncertain]);
+    let mut classes: Vec<_> = errors.map(|(class, _)| class).collect();
+    classes.sort_by_key(|class| class.as_str());
+    assert_eq!(classes, [ErrorClass::Interrupted, ErrorClass::Uncertain]);
 }
 
 #[outbox_tests::test(start_paused = true)]
-async fn a_paused_handler_gets_no_first_try() {
+async fn a_paused_handler_gets_no_direct_call() {
     let ledger = Ledger::new(|_, _| Fate::Succeeds);
     ledger.run(Router::builder()).await.stop().await;
     ledger.store.pause(&Pause::Handler(BOOK.to_owned()), "ann", None).await.unwrap();
@@ -451,12 +468,12 @@ async fn a_paused_handler_gets_no_first_try() {
     let relay = ledger.run(Router::builder()).await;
     ledger.until_dispatched().await;
     relay.stop().await;
-    assert_eq!((ledger.calls.load(SeqCst), ledger.store.deliveries().len()), (0, 4));
+    assert_eq!((ledger.events.load(SeqCst), ledger.store.deliveries().len()), (0, 4));
 }
 
 /// Only the store may delete an event, because it knows whether that has to be archived first.
 #[outbox_tests::test(start_paused = true)]
-async fn a_first_try_leaves_the_deletion_of_its_events_to_the_marks() {
+async fn a_direct_call_leaves_the_deletion_of_its_events_to_the_marks() {
     let ledger = Ledger::new(|_, _| Fate::Succeeds);
     ledger.append(0..30, 3);
     let retention = Retention { dispatched: Some(Duration::ZERO), ..Retention::default() };
@@ -465,7 +482,7 @@ async fn a_first_try_leaves_the_deletion_of_its_events_to_the_marks() {
     let relay = Running::start(relay.with_config(config));
     until("all are booked", async || ledger.booked.lock().unwrap().len() == 30).await;
     relay.stop().await;
-    assert_eq!((ledger.store.rows().len(), ledger.tries().len()), (0, 3));
+    assert_eq!((ledger.store.rows().len(), ledger.direct().len()), (0, 3));
 }
 
 /// The first event is one for another handler, so the relay writes its mark.
@@ -481,5 +498,5 @@ async fn a_commit_marks_no_row_before_the_earlier_ones_of_its_key() {
     ledger.assert_booked(0..3, 1).await;
     relay.stop().await;
     assert!(ledger.store.rows()[1..].iter().all(|row| row.progress.contains_key(BOOK)));
-    assert_eq!(ledger.tries(), [[0, 1, 2]]);
+    assert_eq!(ledger.direct(), [[0, 1, 2]]);
 }

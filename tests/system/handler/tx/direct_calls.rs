@@ -9,30 +9,35 @@ use outbox_tests::{
     subject::append,
     wait::until,
 };
-use sea_orm::{ConnectionTrait, DatabaseConnection};
-use std::future::pending;
+use sea_orm::{ConnectionTrait, DatabaseConnection, Statement};
+use std::sync::{
+    Arc,
+    atomic::{AtomicU32, Ordering::SeqCst},
+};
 
 for_each_database! {
     the_commit_of_a_healthy_batch_is_its_mark,
-    a_first_try_beside_a_hand_over_stores_its_progress,
-    a_first_try_that_hangs_is_rolled_back_and_uses_no_attempt,
-    a_first_try_that_has_committed_by_itself_is_not_repeated,
-    a_first_try_is_rolled_back_if_one_of_its_rows_has_lost_its_lease,
+    a_batch_beside_another_direct_call_stores_its_progress,
+    a_batch_that_has_committed_by_itself_is_not_repeated,
+    a_batch_is_rolled_back_if_one_of_its_rows_has_lost_its_lease,
+    a_call_that_was_let_go_commits_to_its_deliveries,
 }
 
-for_each_server!(a_first_try_whose_commit_has_no_answer_counts_once);
+for_each_server!(
+    a_batch_whose_commit_has_no_answer_counts_once,
+    a_transaction_that_began_before_its_row_went_commits
+);
 
 #[derive(Clone, Copy)]
 enum Mistake {
     None,
-    Hangs,
     Commits,
     LosesLease,
 }
 
-/// Books each event with its fencing token, which is 1 only in a first try.
+/// Books each event with its fencing token, which is 1 only in a direct call.
 async fn book(batch: Batch<OrderPlaced>, State(mistake): State<Mistake>, tx: Tx) -> Result<(), HandlerError> {
-    let is_first_try = batch[0].1.fencing_token() == 1;
+    let is_direct = batch[0].1.fencing_token() == 1;
     let row = |(event, message): &(OrderPlaced, MessageContext)| {
         format!("({}, {})", event.order_id, message.fencing_token())
     };
@@ -40,10 +45,9 @@ async fn book(batch: Batch<OrderPlaced>, State(mistake): State<Mistake>, tx: Tx)
     let tx = tx.begin().await?;
     tx.execute_unprepared(&format!("INSERT INTO booked VALUES {}", rows.join(", "))).await?;
     match mistake {
-        Mistake::Hangs if is_first_try => pending().await,
         Mistake::Commits => _ = tx.execute_unprepared("COMMIT").await?,
         // It is undone with the rest.
-        Mistake::LosesLease if is_first_try => {
+        Mistake::LosesLease if is_direct && batch.len() > 1 => {
             let first = format!("payload_bytes = {}", batch[0].1.payload().len());
             tx.execute_unprepared(&format!("UPDATE outbox SET lease_token = message_id WHERE {first}"))
                 .await?;
@@ -95,45 +99,35 @@ async fn assert_booked_once(database: &TestDatabase, events: i64) {
     assert_eq!((database.count("booked").await, numbers), (events, events));
 }
 
-/// On a slow machine, a first try can begin too late. So it is repeated with new events until they needed no deliveries.
-async fn until_first_tries_suffice(database: &TestDatabase, router: impl Fn() -> RouterBuilder) {
+/// On a slow machine, a direct call can begin too late. So it is repeated with new events until they needed no deliveries.
+async fn until_direct_calls_suffice(database: &TestDatabase, router: impl Fn() -> RouterBuilder) {
     let suffice = async || {
         deliver(database, &(0..25).collect::<Vec<_>>(), Mistake::None, router()).await;
         assert_booked_once(database, 25).await;
         database.count("booked WHERE token = 1").await == 25
     };
-    until("first tries book all events", suffice).await;
+    until("direct calls book all events", suffice).await;
 }
 
 async fn the_commit_of_a_healthy_batch_is_its_mark(database: &TestDatabase) {
-    until_first_tries_suffice(database, Router::builder).await;
+    until_direct_calls_suffice(database, Router::builder).await;
     let marked =
         "claims = 1 AND handler_progress IS NULL AND finished_at IS NOT NULL AND lease_token IS NULL";
     assert_eq!(database.count(&format!("outbox WHERE {marked}")).await, 25);
 }
 
-async fn a_first_try_beside_a_hand_over_stores_its_progress(database: &TestDatabase) {
+async fn a_batch_beside_another_direct_call_stores_its_progress(database: &TestDatabase) {
     let accept = async |_: OrderPlaced| Ok::<_, HandlerError>(());
-    until_first_tries_suffice(database, || {
+    until_direct_calls_suffice(database, || {
         Router::builder().on("mail.send", accept).independent("mail.send")
     })
     .await;
     assert_eq!(database.count("outbox WHERE handler_progress IS NOT NULL").await, 25);
 }
 
-async fn a_first_try_that_hangs_is_rolled_back_and_uses_no_attempt(database: &TestDatabase) {
-    let router = Router::builder().timeout("ledger.book", std::time::Duration::from_secs(5));
-    deliver(database, &[1, 2, 3], Mistake::Hangs, router).await;
-    assert_booked_once(database, 3).await;
-    assert_eq!(
-        (database.count("booked WHERE token = 1").await, database.count("outbox_attempts").await),
-        (0, 0)
-    );
-}
-
-async fn a_first_try_that_has_committed_by_itself_is_not_repeated(database: &TestDatabase) {
-    deliver(database, &[1], Mistake::Commits, Router::builder()).await;
-    assert_booked_once(database, 1).await;
+async fn a_batch_that_has_committed_by_itself_is_not_repeated(database: &TestDatabase) {
+    deliver(database, &[1, 2], Mistake::Commits, Router::builder()).await;
+    assert_booked_once(database, 2).await;
     assert_eq!(
         database.count("outbox_deliveries WHERE status = 'dead' AND error_class = 'uncertain'").await,
         1
@@ -143,15 +137,14 @@ async fn a_first_try_that_has_committed_by_itself_is_not_repeated(database: &Tes
 }
 
 /// The first event has a shorter payload, by which the handler finds its row.
-async fn a_first_try_is_rolled_back_if_one_of_its_rows_has_lost_its_lease(database: &TestDatabase) {
+async fn a_batch_is_rolled_back_if_one_of_its_rows_has_lost_its_lease(database: &TestDatabase) {
     deliver(database, &[1, 20, 30], Mistake::LosesLease, Router::builder()).await;
     assert_booked_once(database, 3).await;
-    assert_eq!(database.count("booked WHERE token = 1").await, 0);
 }
 
-/// Only the handler's pool goes through the proxy, so the first COMMIT there belongs to a first try. On a slow machine that try can
+/// Only the handler's pool goes through the proxy, so the first COMMIT there belongs to a direct call. On a slow machine that call can
 /// begin too late, and then the test repeats it with new events.
-async fn a_first_try_whose_commit_has_no_answer_counts_once(database: &TestDatabase) {
+async fn a_batch_whose_commit_has_no_answer_counts_once(database: &TestDatabase) {
     let proxy = Proxy::before(&database.url).await;
     let pool = connect(&proxy.url, 2).await;
     let accept = async |_: OrderPlaced| Ok::<_, HandlerError>(());
@@ -159,13 +152,72 @@ async fn a_first_try_whose_commit_has_no_answer_counts_once(database: &TestDatab
     let routers: [&dyn Fn() -> RouterBuilder; 2] =
         [&Router::builder, &|| Router::builder().on("mail.send", accept).independent("mail.send")];
     for router in routers {
-        let has_hit_a_first_try = async || {
+        let has_hit_a_direct_call = async || {
             proxy.lose_the_next_commits_answer();
             deliver_on(database, &pool, &(0..15).collect::<Vec<_>>(), router().state(Mistake::None)).await;
             assert_booked_once(database, 15).await;
             database.count("booked WHERE token = 1").await > 0
         };
-        until("a first try has lost its answer", has_hit_a_first_try).await;
-        assert!(database.count("booked WHERE token = 1").await < 15, "the rest is handed over");
+        until("a direct call has lost its answer", has_hit_a_direct_call).await;
     }
+}
+
+/// Runs a handler of single events or of batches, whose first call ends only when its rows have gone. Returns how many events
+/// the handler was called with.
+async fn let_go(database: &TestDatabase, batch_size: Option<usize>, begins_first: bool) -> u32 {
+    for sql in [
+        "CREATE TABLE IF NOT EXISTS booked (number INT, token INT)",
+        "DELETE FROM booked",
+        "DELETE FROM outbox",
+    ] {
+        database.db.execute_unprepared(sql).await.unwrap();
+    }
+    append(&database.db, &[1, 2, 3].map(|order| placed(order).with_ordering_key("one"))).await;
+    let (called, db) = (Arc::<AtomicU32>::default(), database.db.clone());
+    let counted = called.clone();
+    let book = move |orders: Vec<i32>, tx: Tx| {
+        let (called, db) = (counted.clone(), db.clone());
+        async move {
+            called.fetch_add(u32::try_from(orders.len()).unwrap(), SeqCst);
+            if begins_first {
+                tx.begin().await?.execute_unprepared("SELECT * FROM outbox_deliveries").await?;
+            }
+            let claimed = Statement::from_string(
+                db.get_database_backend(),
+                "SELECT id FROM outbox WHERE status = 'claimed'",
+            );
+            until("the rows have gone", async || db.query_one_raw(claimed.clone()).await.unwrap().is_none())
+                .await;
+            for order in orders {
+                tx.begin()
+                    .await?
+                    .execute_unprepared(&format!("INSERT INTO booked VALUES ({order}, 0)"))
+                    .await?;
+            }
+            Ok::<_, HandlerError>(())
+        }
+    };
+    let router = Router::builder().state(HandlerPool::new(database.db.clone()));
+    let router = match batch_size {
+        Some(size) => router.on_batch("ledger.book", size, move |batch: Batch<OrderPlaced>, tx: Tx| {
+            book(batch.events().map(|event| event.order_id).collect(), tx)
+        }),
+        None => router
+            .on("ledger.book", move |event: OrderPlaced, tx: Tx| book(vec![event.order_id], tx))
+            .independent("*"),
+    };
+    let running = Running::start(Relay::new(SeaOrmStore::new(database.db.clone()), router.build().unwrap()));
+    until("all are booked", async || database.count("booked").await == 3).await;
+    running.stop().await;
+    assert_eq!(database.count("outbox_deliveries").await, 0);
+    called.load(SeqCst)
+}
+
+async fn a_call_that_was_let_go_commits_to_its_deliveries(database: &TestDatabase) {
+    assert_eq!([let_go(database, None, false).await, let_go(database, Some(2), false).await], [3, 3]);
+}
+
+/// On SQLite, the transaction would keep the mark from being written.
+async fn a_transaction_that_began_before_its_row_went_commits(database: &TestDatabase) {
+    assert_eq!(let_go(database, Some(2), true).await, 3);
 }

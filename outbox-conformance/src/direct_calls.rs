@@ -1,0 +1,103 @@
+//! The deliveries that a mark stores under the relay's lease, for direct calls that have failed or are still running.
+#![allow(missing_docs)] // The names describe the tests.
+
+use super::{
+    LEASE, When, at,
+    deliveries::{MAIL, SMS, claim_events, claim_queue, handing, of_key, open_queues, orders, queue},
+    mark,
+};
+use crate::subject::Subject;
+use outbox_core::{
+    ErrorClass, OutboxStore, RowId,
+    observe::ClaimedRow,
+    operate::{HandlerState, Progress},
+    spi::{AttemptOutcome, FailedAttempt, LeaseToken, Mark, Renewal, Transition},
+    testing::Inspect,
+};
+use std::time::Duration;
+
+/// Returns the mark of an event that is handed over to both handlers, of which `MAIL` has been called.
+fn letting_go() -> Transition {
+    let then = Box::new(Transition::Dispatched);
+    handing(&[MAIL, SMS], Transition::Leased { handlers: vec![MAIL.to_owned()], lease: LEASE, then })
+}
+
+/// Finds the delivery of an event for `MAIL`, as a relay does.
+async fn delivery_of(subject: &impl Subject, events: &[ClaimedRow]) -> RowId {
+    let messages: Vec<_> = events.iter().map(|row| row.envelope.message_id).collect();
+    let found = subject.store().unfinished_rows(&messages).await.unwrap();
+    assert_eq!(found.len(), 2 * events.len());
+    found.iter().find(|row| row.message == messages[0] && [row.event.clone()] == queue(MAIL)).unwrap().id
+}
+
+/// Claims two events of a key at second 0, and marks both at second 30, while the call for the first is running.
+async fn let_go(subject: &impl Subject) -> (LeaseToken, RowId) {
+    open_queues(subject).await;
+    subject.append(&[of_key(1), of_key(2)]).await;
+    let (token, rows) = claim_events(subject, 9, 0).await;
+    let transitions = [letting_go(), handing(&[MAIL, SMS], Transition::Dispatched)];
+    let mark = |(row, transition): (&ClaimedRow, _)| Mark { id: row.id, token, transition, is_replay: false };
+    let marks: Vec<_> = rows.iter().zip(transitions).map(mark).collect();
+    assert_eq!(subject.store().mark(&marks).at(30).await.unwrap().marked, 2);
+    (token, delivery_of(subject, &rows).await)
+}
+
+async fn finish(
+    subject: &impl Subject,
+    (token, id): (LeaseToken, RowId),
+    transition: Transition,
+    second: i64,
+) -> u64 {
+    subject.store().mark(&[Mark { id, token, transition, is_replay: false }]).at(second).await.unwrap().marked
+}
+
+pub async fn a_call_that_is_let_go_is_neither_repeated_nor_overtaken(subject: &impl Subject) {
+    let (token, id) = let_go(subject).await;
+    assert_eq!(orders(&claim_queue(subject, SMS, 31).await.1), [1, 2]);
+    assert_eq!(claim_queue(subject, MAIL, 89).await.1, [], "the lease begins with the mark");
+    let renewed =
+        subject.store().renew(&Renewal { rows: &[(id, token)], lease: LEASE }).at(89).await.unwrap();
+    assert_eq!(renewed, <_>::default());
+    assert_eq!(claim_queue(subject, MAIL, 148).await.1, []);
+
+    assert_eq!(finish(subject, (token, id), Transition::Deleted, 148).await, 1);
+    assert_eq!(orders(&claim_queue(subject, MAIL, 148).await.1), [2]);
+    assert_eq!(subject.store().all_deliveries().await.unwrap().len(), 3, "a first attempt leaves no row");
+}
+
+pub async fn a_call_that_is_let_go_is_recovered_after_a_crash(subject: &impl Subject) {
+    let lease = let_go(subject).await;
+    let rows = claim_queue(subject, MAIL, 91).await.1;
+    assert_eq!((orders(&rows)[0], rows[0].attempts, rows[0].crashes, rows[0].claims), (1, 2, 1, 3));
+    assert_eq!(finish(subject, lease, Transition::Deleted, 92).await, 0);
+}
+
+pub async fn a_failed_direct_call_is_the_first_attempt_of_its_delivery(subject: &impl Subject) {
+    let lease = let_go(subject).await;
+    let failed =
+        FailedAttempt { handler: Some(MAIL.into()), class: ErrorClass::Delayed, error: "busy".into() };
+    let outcome = AttemptOutcome::new(Progress::new(), vec![failed]);
+    assert_eq!(
+        finish(subject, lease, Transition::Retry { delay: Duration::from_secs(10), outcome }, 30).await,
+        1
+    );
+    let stored = subject.store().all_deliveries().await.unwrap();
+    let errors: Vec<_> = stored.into_iter().filter_map(|row| row.last_error).collect();
+    assert_eq!(errors, [(ErrorClass::Delayed, "busy".to_owned())]);
+    assert_eq!(claim_queue(subject, MAIL, 39).await.1, []);
+    let rows = claim_queue(subject, MAIL, 40).await.1;
+    assert_eq!((orders(&rows), rows[0].attempts, rows[0].crashes), (vec![1, 2], 2, 0));
+}
+
+pub async fn a_handler_whose_transaction_has_committed_gets_no_delivery(subject: &impl Subject) {
+    open_queues(subject).await;
+    subject.append(&[of_key(1), of_key(2)]).await;
+    let (token, rows) = claim_events(subject, 1, 0).await;
+    let progress = Progress::from([MAIL, SMS].map(|id| (id.to_owned(), HandlerState::Done)));
+    let done = Transition::Wait { delay: Duration::ZERO, outcome: AttemptOutcome::new(progress, vec![]) };
+    mark(subject, token, &rows, &done, at(0)).await;
+    let (token, rows) = claim_events(subject, 9, 1).await;
+    mark(subject, token, &rows, &letting_go(), at(1)).await;
+    delivery_of(subject, &rows[1..]).await;
+    assert_eq!(subject.store().all_deliveries().await.unwrap().len(), 2);
+}
