@@ -68,6 +68,7 @@ async fn claim(store: &SeaOrmStore) -> (LeaseToken, Vec<ClaimedRow>) {
         routes: &[EventName::new("bench.order-changed", 1)],
         proceed: &[],
         since: None,
+        report_on: None,
     };
     let claimed = store.claim_ordered(&request, Recovery::Beside { slots: 1, single: true }).await;
     (request.token, claimed.expect("a claim").rows)

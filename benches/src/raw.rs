@@ -134,6 +134,7 @@ fn request(limit: u32) -> ClaimRequest<'static> {
         routes: ROUTES,
         proceed: &[],
         since: None,
+        report_on: None,
     }
 }
 

@@ -18,8 +18,7 @@
 //! * Searches by message, relay, unfinished state or dead letters are fast with up to 100,000 rows in that state.
 //!   Others scan the table.
 //! * `outbox show` lacks some history: a catch-up replaces the handler's earlier delivery, and `retire` deletes its
-//!   open ones. A failed batch whose events then succeed one by one appears only in logs and metrics, and so does a
-//!   failed first try.
+//!   open ones. A failed batch whose events then succeed one by one appears only in logs and metrics.
 
 mod archive;
 mod args;

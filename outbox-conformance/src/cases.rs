@@ -29,6 +29,7 @@ macro_rules! each_case {
             deliveries::a_dead_delivery_that_may_proceed_blocks_nothing,
             direct_calls::a_call_that_is_let_go_is_neither_repeated_nor_overtaken,
             direct_calls::a_call_that_is_let_go_is_recovered_after_a_crash,
+            direct_calls::a_claim_reports_the_rows_that_it_has_left_and_the_open_deliveries,
             direct_calls::a_failed_direct_call_is_the_first_attempt_of_its_delivery,
             direct_calls::a_handler_whose_transaction_has_committed_gets_no_delivery,
             due::the_check_reports_each_row_that_a_poll_finds,

@@ -10,8 +10,8 @@ use outbox_core::{
     Envelope, ErrorClass, EventName, OutboxEvent, OutboxOperator, OutboxStore, RowId, Status,
     observe::ClaimedRow,
     operate::{
-        BlockCause, EffectState, EventSignals, HandlerSignals, HandlerState, ListFilter, ListRequest,
-        OperateError, Progress, Purge, PurgeReport, PurgeTarget, StateFilter,
+        BlockCause, EffectState, EventSignals, HandlerSignals, ListFilter, ListRequest, OperateError,
+        Progress, Purge, PurgeReport, PurgeTarget, StateFilter,
     },
     spi::{
         AttemptOutcome, ClaimRequest, Control, EffectChange, FailedAttempt, LeaseToken, RegistryUpdate,

@@ -1,17 +1,24 @@
-//! The deliveries that a mark stores under the relay's lease, for direct calls that have failed or are still running.
+//! The deliveries that a mark stores under the relay's lease, for direct calls that have failed or are still running, and
+//! the report of a claim.
 #![allow(missing_docs)] // The names describe the tests.
 
 use super::{
-    LEASE, When, at,
-    deliveries::{MAIL, SMS, claim_events, claim_queue, handing, of_key, open_queues, orders, queue},
-    mark,
+    BESIDE, LEASE, When, at,
+    deliveries::{
+        MAIL, SMS, claim_events, claim_queue, handed_over, handing, of_key, open_queues, orders, queue,
+        reject_first,
+    },
+    mark, request,
 };
-use crate::subject::Subject;
+use crate::{events::placed, subject::Subject};
 use outbox_core::{
     ErrorClass, OutboxStore, RowId,
     observe::ClaimedRow,
     operate::{HandlerState, Progress},
-    spi::{AttemptOutcome, FailedAttempt, LeaseToken, Mark, Renewal, Transition},
+    spi::{
+        AttemptOutcome, ClaimReport, ClaimRequest, FailedAttempt, LeaseToken, Mark, Renewal, Transition,
+        delivery::queue_key,
+    },
     testing::Inspect,
 };
 use std::time::Duration;
@@ -100,4 +107,27 @@ pub async fn a_handler_whose_transaction_has_committed_gets_no_delivery(subject:
     mark(subject, token, &rows, &letting_go(), at(1)).await;
     delivery_of(subject, &rows[1..]).await;
     assert_eq!(subject.store().all_deliveries().await.unwrap().len(), 2);
+}
+
+/// A store needn't report. If it does, the relay relies on each part.
+pub async fn a_claim_reports_the_rows_that_it_has_left_and_the_open_deliveries(subject: &impl Subject) {
+    let handlers = [MAIL, SMS, "never.called"].map(str::to_owned);
+    let claim = async |limit, expected: ClaimReport| {
+        let request = ClaimRequest { report_on: Some(&handlers), ..request(limit) };
+        let claimed = subject.store().claim_ordered(&request, BESIDE).at(1).await.unwrap();
+        assert!(claimed.report.as_ref().is_none_or(|report| *report == expected), "{:?}", claimed.report);
+        mark(subject, request.token, &claimed.rows, &Transition::Dispatched, at(1)).await;
+        orders(&claimed.rows)
+    };
+    handed_over(subject, &[of_key(1)]).await;
+    reject_first(subject, MAIL, 0).await;
+    let key = of_key(1).ordering_key.unwrap();
+    let open_queue_keys = [MAIL, SMS].map(|handler| queue_key(handler, &key)).into();
+
+    subject.append(&[of_key(2), of_key(3), placed(4).with_ordering_key("other")]).await;
+    let behind = ClaimReport { has_unordered_rows: false, has_ordered_rows: true, open_queue_keys };
+    assert_eq!(claim(1, behind.clone()).await, [2]);
+    assert_eq!(claim(9, ClaimReport { has_ordered_rows: false, ..behind }).await, [3, 4]);
+    subject.append(&[placed(5), placed(6).with_ordering_key("other")]).await;
+    assert_eq!(claim(9, ClaimReport { has_unordered_rows: true, ..ClaimReport::default() }).await, [6]);
 }

@@ -129,6 +129,7 @@ pub fn request(limit: u32) -> ClaimRequest<'static> {
         routes: &ROUTES,
         proceed: &[],
         since: None,
+        report_on: None,
     }
 }
 

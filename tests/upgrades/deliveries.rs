@@ -59,12 +59,10 @@ impl Site<'_> {
         event
     }
 
-    /// Copies an event of the first key, and writes the mark of a relay whose call of it is still running. Returns the mark of
+    /// Copies an event with the key `a`, and writes the mark of a relay whose call of it is still running. Returns the mark of
     /// that call's success.
     async fn let_a_call_go(self) -> Mark {
-        let keys =
-            self.texts(&format!("SELECT ordering_key FROM {} ORDER BY id", self.table("outbox"))).await;
-        let event = self.copy_event(MessageId::new(), &keys[0]).await;
+        let event = self.copy_event(MessageId::new(), "a").await;
         let (store, request) = (self.store(), ClaimRequest { routes: &[event.event_name()], ..request(1) });
         let id = store.claim_ordered(&request, BESIDE).await.unwrap().rows[0].id;
         let (handlers, then) = (vec!["shop.ledger".to_owned()], Box::new(Transition::Dispatched));

@@ -109,12 +109,14 @@ impl PendingMark {
     /// What storing this result makes claimable in `table`.
     fn frees(&self, table: Table) -> Freed {
         // The key stays claimed as long as later rows of the run are claimed.
-        let continues = matches!(self.mark.transition.of_row(), Transition::Dispatched | Transition::Deleted)
-            && !self.is_last_of_run;
+        let has_succeeded =
+            matches!(self.mark.transition.of_row(), Transition::Dispatched | Transition::Deleted);
+        let continues = has_succeeded && !self.is_last_of_run;
         if table == Table::Deliveries && !self.mark.transition.handed_over().is_empty() {
             if self.is_ordered { Freed::OrderedDeliveries } else { Freed::AnyDeliveries }
         } else if self.is_ordered && !continues && Table::of(self.mark.id) == table {
-            Freed::Keys
+            // A replay can have unblocked rows that had no turn.
+            if has_succeeded && !self.mark.is_replay { Freed::FinishedKeys } else { Freed::Keys }
         } else {
             Freed::Nothing
         }
@@ -171,10 +173,14 @@ pub(crate) struct WriteOutcome {
     pub(crate) results: Vec<AttemptResult>,
     /// For each table, what the write has made claimable.
     pub(crate) frees: [Freed; 2],
+    /// For each table, whether a row is due again later.
+    pub(crate) retries: [bool; 2],
     /// The paused or unavailable handlers that the written rows wait for.
     pub(super) awaited: BTreeSet<WaitTarget>,
     retry: Vec<PendingMark>,
     locked: Vec<PendingMark>,
+    /// Whether the store has written each mark.
+    is_complete: bool,
     /// Whether this write retried the marks of locked rows.
     is_locked_retry: bool,
 }
@@ -283,13 +289,24 @@ impl Marks {
         let store = self.store.clone();
         let span = tracing::debug_span!("outbox.mark", rows = marks.len());
         let frees = freed_by(&marks);
+        let later = || {
+            marks.iter().filter(|pending| {
+                matches!(pending.transition().of_row(), Transition::Retry { .. } | Transition::Wait { .. })
+            })
+        };
+        let retries = Table::ALL.map(|table| later().any(|pending| Table::of(pending.mark.id) == table));
         let awaited = marks.iter().flat_map(|pending| &pending.awaited).cloned().collect();
         set_writing(&marks, true);
         let mut runs: Vec<_> = marks.iter().filter_map(|pending| pending.order.clone()).collect();
         runs.dedup_by(|a, b| Arc::ptr_eq(a, b));
         let count = marks.len();
         let write = async move {
-            WriteOutcome { frees, awaited, is_locked_retry, ..write_batch(&*store, marks).await }
+            let written = write_batch(&*store, marks).await;
+            // After a loss, the store releases rows that the relay has marked as finished.
+            let after_loss = |freed| {
+                if freed == Freed::FinishedKeys && !written.is_complete { Freed::Keys } else { freed }
+            };
+            WriteOutcome { frees: frees.map(after_loss), retries, awaited, is_locked_retry, ..written }
         };
         self.runs_of_write
             .insert(self.writes.spawn(Origin::inherit(write.instrument(span))).id(), (runs, count));
@@ -370,7 +387,14 @@ async fn write_batch(store: &dyn OutboxStore, marks: Vec<PendingMark>) -> WriteO
                 );
             }
             let results = stored_results(store, marks, lost).await;
-            WriteOutcome { lost: if is_first { lost } else { 0 }, results, locked, ..WriteOutcome::default() }
+            let is_complete = lost == 0;
+            WriteOutcome {
+                lost: if is_first { lost } else { 0 },
+                is_complete,
+                results,
+                locked,
+                ..WriteOutcome::default()
+            }
         }
         // A mark that the database rejects must not prevent the others.
         Err(error) if !error.is_transient() && !error.needs_setup() => {
@@ -460,7 +484,7 @@ mod tests {
         let frees = |transition, is_last| {
             let mark = Mark { id: RowId(1), token: LeaseToken::new(), transition, is_replay: false };
             PendingMark::new(mark, None, true).in_run(None, is_last, Vec::new()).frees(Table::Outbox)
-                == Freed::Keys
+                != Freed::Nothing
         };
         assert!(!frees(Transition::Dispatched, false));
         assert!(frees(Transition::Dispatched, true));

@@ -33,7 +33,7 @@ use std::{
 };
 
 /// The store's response to a claim, with the details of the request.
-pub(super) struct ClaimResponse {
+pub(super) struct ClaimResponse<'a> {
     pub(super) claimed: Claimed,
     pub(super) table: Table,
     pub(super) token: LeaseToken,
@@ -41,22 +41,25 @@ pub(super) struct ClaimResponse {
     pub(super) sent_at: Instant,
     /// Whether the claim is so large that more rows are probably waiting.
     pub(super) do_rows_wait: bool,
+    /// The handlers whose open deliveries the claim was asked to report.
+    pub(super) report_on: &'a [String],
 }
 
 /// Starts handling the rows of a claim. For rows that can't be started, a result is queued for writing immediately.
-pub(super) async fn start(peers: &Peers, in_flight: &mut InFlight, claim: ClaimResponse) {
-    let ClaimResponse { claimed, table, token, sent_at, do_rows_wait } = claim;
+pub(super) async fn start(peers: &Peers, in_flight: &mut InFlight, claim: ClaimResponse<'_>) {
+    let ClaimResponse { claimed, table, token, sent_at, do_rows_wait, report_on } = claim;
     let shared = peers.shared();
     let plan = peers.plan_of(claimed.relays_version.as_deref()).await;
     observe(shared, &claimed, sent_at);
     in_flight.count(&claimed, token);
-    let Claimed { rows, unreadable, .. } = claimed;
+    let Claimed { rows, unreadable, report, .. } = claimed;
+    let reported = report.map_or_default(|report| (report_on, report.open_queue_keys));
 
     // If the plan or the open deliveries can't be read, no row is started.
     let may_call = in_flight.makes_direct_calls() && !rows.is_empty();
     let direct = if may_call { shared.gates.called_directly(do_rows_wait) } else { Vec::new() };
     let mut hand_overs = match &plan {
-        Some(plan) => HandOvers::read(shared, plan, table, &rows, direct).await,
+        Some(plan) => HandOvers::read(shared, plan, table, &rows, direct, reported).await,
         None => None,
     };
 

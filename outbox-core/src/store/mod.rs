@@ -42,8 +42,8 @@ pub use queue::{
 pub use registry::{Ended, HandlerSets, Registry};
 pub(crate) use registry::{Evidence, RegisteredHandler, suggestion};
 pub use requests::{
-    ClaimRequest, Claimed, Mark, MarkReport, Purge, PurgeReport, PurgeTarget, Renewal, RenewalReport,
-    RetryFailing, RetryReport, UnfinishedRow,
+    ClaimReport, ClaimRequest, Claimed, Mark, MarkReport, Purge, PurgeReport, PurgeTarget, Renewal,
+    RenewalReport, RetryFailing, RetryReport, UnfinishedRow,
 };
 pub(crate) use schedules::{Cursor, DroppedOccurrences};
 pub use schedules::{ScheduleAdvance, ScheduleCursors};

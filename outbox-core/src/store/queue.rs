@@ -349,6 +349,7 @@ mod tests {
             routes,
             proceed: &[],
             since: None,
+            report_on: None,
         }
     }
 

@@ -5,7 +5,7 @@ use crate::{
     row::{ClaimedRow, LeaseToken, RowId, Transition, UnreadableRow},
 };
 use chrono::{DateTime, Utc};
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 /// The parameters of a claim of due rows.
 #[derive(Clone, Copy, Debug)]
@@ -32,6 +32,8 @@ pub struct ClaimRequest<'a> {
     /// A cursor: the claim skips rows that became due before this time. A relay that has claimed all older rows sets
     /// it, so the database doesn't scan their dead index entries, which remain while an old transaction is open.
     pub since: Option<DateTime<Utc>>,
+    /// Asks an ordered claim of the outbox for a [`ClaimReport`], with the open deliveries of these handlers.
+    pub report_on: Option<&'a [String]>,
 }
 
 /// The result of a claim.
@@ -48,6 +50,19 @@ pub struct Claimed {
     /// The [`Control::version`](super::Control::version), by which a relay detects that its view of other relays is
     /// stale. It is read with the claimed rows or after them, and is `None` if no rows were claimed.
     pub relays_version: Option<String>,
+    /// The answer to [`ClaimRequest::report_on`]. A store leaves it out if it would take another request.
+    pub report: Option<ClaimReport>,
+}
+
+/// What a store has read after an ordered claim. It spares the relay the requests that would find nothing.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ClaimReport {
+    /// Whether the requested events have due, unclaimed rows without an ordering key. Rows before the request's cursor needn't count.
+    pub has_unordered_rows: bool,
+    /// The same for rows with an ordering key, including the first row that waits behind the claimed ones of its key.
+    pub has_ordered_rows: bool,
+    /// The result of [`open_queue_keys`](super::OutboxStore::open_queue_keys) for the requested handlers and the claimed keys.
+    pub open_queue_keys: BTreeSet<String>,
 }
 
 impl Claimed {
@@ -57,6 +72,7 @@ impl Claimed {
         self.unreadable.extend(later.unreadable);
         self.needs_idle_relay |= later.needs_idle_relay;
         self.oldest = self.oldest.or(later.oldest);
+        self.report = None;
         self.relays_version = later.relays_version.or(self.relays_version.take());
     }
 }

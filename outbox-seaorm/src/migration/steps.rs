@@ -25,7 +25,7 @@ const ROW_COLUMNS: &str = "id message_id event_type event_version aggregate_type
 const ATTEMPT_COLUMNS: &str = "id outbox_id message_id attempt relay handler_id error_class error fingerprint times first_failed_at failed_at";
 
 /// All migrations, oldest first.
-pub(super) const STEPS: &[MigrationStep] = &[FORMAT_2, FORMAT_3, FORMAT_4, FORMAT_5];
+pub(super) const STEPS: &[MigrationStep] = &[FORMAT_2, FORMAT_3, FORMAT_4, FORMAT_5, FORMAT_6];
 
 const FORMAT_2: MigrationStep = MigrationStep {
     name: "m20261217_000001_outbox",
@@ -119,6 +119,15 @@ const FORMAT_5: MigrationStep = MigrationStep {
         mysql: "",
         sqlite: "",
     },
+    columns: &[],
+};
+
+const FORMAT_6: MigrationStep = MigrationStep {
+    name: "m20270109_000001_outbox_reports",
+    format: 6,
+    conversion: None,
+    up: Scripts { postgres: include_str!("sql/reports/postgres.sql"), mysql: "", sqlite: "" },
+    down: Scripts { postgres: "DROP FUNCTION IF EXISTS {index:outbox_claim_report};", mysql: "", sqlite: "" },
     columns: &[],
 };
 

@@ -83,6 +83,8 @@ struct ClaimState {
     has_backlog: AtomicBool,
     /// Whether the stored function that claims ordered rows is missing, or the login may not call it.
     lacks_function: AtomicBool,
+    /// The same for the function that adds a report to a claim.
+    lacks_report: AtomicBool,
     /// When a claim last timed out waiting for a lock on `outbox_lanes`, whose rows serve as locks for ordering keys.
     lanes_locked_at: Mutex<Option<tokio::time::Instant>>,
     /// Number of upcoming claims that leave half of the ordering keys to other relays, to reduce contention.

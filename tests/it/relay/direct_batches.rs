@@ -102,7 +102,8 @@ impl Finish for Transaction {
 
 async fn book(batch: Batch<Step>, State(ledger): State<Ledger>, tx: Tx) -> Result<(), HandlerError> {
     let numbers: Vec<_> = batch.events().map(|step| step.number).collect();
-    let is_direct = batch[0].1.is_first_claim();
+    let message = batch[0].1.message_id();
+    let is_direct = ledger.store.deliveries().iter().all(|row| row.envelope.message_id != message);
     ledger.direct.lock().unwrap().extend(is_direct.then(|| numbers.clone()));
     ledger.events.fetch_add(numbers.len() as u64, SeqCst);
     let fate = (ledger.fates)(&numbers, is_direct);

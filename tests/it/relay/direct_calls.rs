@@ -2,8 +2,10 @@
 
 use super::builds::{Behaviour, Log, Step, relay, run, steps};
 use outbox_core::{
-    ErrorClass, HandlerError, MessageContext, OutboxOperator, RelayConfig, RouterBuilder, Status,
-    StoreErrorKind, spi::Mark, testing::MemoryStore,
+    ErrorClass, HandlerError, MessageContext, OutboxOperator, OutboxStore, RelayConfig, RouterBuilder,
+    Status, StoreErrorKind,
+    spi::{Mark, Transition},
+    testing::MemoryStore,
 };
 use outbox_tests::{
     interposed::{Asked, Interposed},
@@ -232,7 +234,7 @@ async fn a_call_continues_if_its_hand_over_has_to_be_repeated() {
     }
 }
 
-/// An operator releases the row during the call, so its hand-over is lost.
+/// The row is released during the call, so its hand-over is lost.
 #[outbox_tests::test(start_paused = true)]
 async fn a_call_whose_row_has_lost_its_lease_is_cancelled() {
     let (store, ended) = (MemoryStore::default(), Arc::<AtomicUsize>::default());
@@ -248,7 +250,8 @@ async fn a_call_whose_row_has_lost_its_lease_is_cancelled() {
     append(&store, 0..1, 1);
     let relay = run(&store, "shop", router).await;
     until("the row is claimed", async || store.rows()[0].status == Status::Claimed).await;
-    store.release(store.rows()[0].id).await.unwrap();
+    let (id, token) = store.rows().first().map(|row| (row.id, row.lease.as_ref().unwrap().token)).unwrap();
+    store.mark(&[Mark { id, token, transition: Transition::Release, is_replay: false }]).await.unwrap();
     until_finished(&store).await;
     relay.stop().await;
     assert_eq!(ended.load(SeqCst), 1);

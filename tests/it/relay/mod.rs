@@ -66,6 +66,7 @@ mod spawn;
 mod batches;
 
 /// Batch handlers with a transaction are called before their events are handed over.
+mod claim_reports;
 mod direct_batches;
 mod direct_calls;
 

@@ -395,6 +395,7 @@ fn envelope(event: usize) -> Envelope {
 fn request(routes: &[EventName], limit: u32) -> ClaimRequest<'_> {
     ClaimRequest {
         claimed_by: "relay",
+        report_on: None,
         token: LeaseToken::new(),
         lease: LEASE,
         routes,

@@ -112,7 +112,8 @@ impl<D: Database> FaultyStore<D> {
         self.unless_late(StoreCall::Claim, |store| {
             let (name, routes) = (request.claimed_by.to_owned(), request.routes.to_vec());
             let proceed = request.proceed.to_vec();
-            let rest = ClaimRequest { claimed_by: "", routes: &[], proceed: &[], ..*request };
+            let rest =
+                ClaimRequest { claimed_by: "", routes: &[], proceed: &[], report_on: None, ..*request };
             async move {
                 store
                     .take(

@@ -7,6 +7,8 @@ mod actor;
 mod catch_ups;
 mod checker;
 mod database;
+#[cfg(test)]
+mod direct_calls;
 mod events;
 mod faulty_store;
 mod generate;

@@ -190,6 +190,7 @@ impl<D: Database> OutboxStore for Tables<D> {
                 routes,
                 proceed: &[],
                 since: None,
+                report_on: None,
             };
             let mut found = self.claim(&request).await?;
             found.extend(self.claim_ordered(&request, Recovery::Alone).await?);

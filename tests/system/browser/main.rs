@@ -145,6 +145,7 @@ async fn claim(store: &SeaOrmStore) -> (LeaseToken, Vec<ClaimedRow>) {
         routes: &routes,
         proceed: &[],
         since: None,
+        report_on: None,
     };
     let recovery = Recovery::Beside { slots: 100, single: true };
     (request.token, store.claim_ordered(&request, recovery).await.unwrap().rows)

@@ -1,7 +1,7 @@
 use super::{execute, keyed, texts, until_unfinished};
 use outbox_core::{
     Envelope, EventName, MessageId, OutboxStore,
-    spi::{ClaimRequest, Transition},
+    spi::{ClaimReport, ClaimRequest, Claimed, Transition},
 };
 use outbox_seaorm::SeaOrmStore;
 use outbox_tests::{
@@ -39,14 +39,18 @@ async fn an_ordered_claim_is_one_request_on_postgres() {
     let wire = Wire::before(&database.url).await;
     let db = connect(&wire.url, 1).await;
     let subject = checked(db.clone()).await;
-    subject.store().claim_ordered(&request(1), BESIDE).await.unwrap();
+    let handlers = ["mail.send".to_owned()];
+    for report_on in [None, Some(&handlers[..])] {
+        subject.store().claim_ordered(&ClaimRequest { report_on, ..request(1) }, BESIDE).await.unwrap();
+    }
     for (rows, keys) in [(1, 1), (100, 1), (100, 100), (1_000, 10)] {
         let events: Vec<_> = (0..rows).map(|order| keyed(order, &format!("k{}", order % keys))).collect();
         append(&database.db, &events).await;
-        let request = request(1_000);
+        let request = ClaimRequest { report_on: (rows == keys).then_some(&handlers), ..request(1_000) };
         let (requests, claimed) =
             requests_of(&wire, &db, subject.store().claim_ordered(&request, BESIDE)).await;
-        let claimed = claimed.unwrap().rows;
+        let Claimed { rows: claimed, report, .. } = claimed.unwrap();
+        assert_eq!(report, request.report_on.map(|_| ClaimReport::default()));
         assert_eq!((requests, claimed.len()), (2 + 1, events.len()), "{rows} rows of {keys} keys");
         mark(&subject, request.token, &claimed, &Transition::Dispatched, None).await;
     }
@@ -118,11 +122,55 @@ async fn the_function_claims_no_key_whose_lane_is_locked() {
 async fn ordered_events_are_claimed_without_the_function_too() {
     let database = TestDatabase::ready(Backend::Postgres, "claim_function::missing").await;
     let subject = checked(database.db.clone()).await;
-    execute(&database.db, "DROP FUNCTION outbox_claim").await;
-    for key in ["a", "b"] {
-        subject.append(&[keyed(1, key)]).await;
-        assert_eq!(subject.store().claim_ordered(&request(10), BESIDE).await.unwrap().rows.len(), 1);
+    for function in ["outbox_claim_report", "outbox_claim"] {
+        execute(&database.db, &format!("DROP FUNCTION {function}")).await;
+        for key in ["a", "b"] {
+            subject.append(&[keyed(1, &format!("{function}/{key}"))]).await;
+            let request = ClaimRequest { report_on: Some(&[]), ..request(10) };
+            let claimed = subject.store().claim_ordered(&request, BESIDE).await.unwrap();
+            assert_eq!((claimed.rows.len(), claimed.report), (1, None), "{function}");
+        }
     }
+    database.drop().await;
+}
+
+/// The plans are made while both tables are empty. The rows are committed after the statement has begun.
+#[outbox_tests::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
+async fn the_report_sees_later_commits_and_reads_few_rows() {
+    let database = TestDatabase::ready(Backend::Postgres, "claim_function::report").await;
+    execute(&database.db, "ANALYZE outbox, outbox_deliveries").await;
+    let reader = database.db.begin().await.unwrap();
+    let report = r#"outbox_claim_report('[{"event_type": "a.b", "event_version": 1}]', 'epoch', 'infinity', '["@1:"]',
+        ARRAY(SELECT k FROM pg_advisory_xact_lock_shared(148), unnest(ARRAY['k7', 'other']) AS k))"#;
+    let writer = database.db.begin().await.unwrap();
+    execute(&writer, "SELECT pg_advisory_xact_lock(148)").await;
+    let plan = report.replace("(148)", "(1)");
+    assert_eq!(texts(&reader, &plan, "").await, ["[[false,false], []]"]);
+
+    let fill = async {
+        let is_waiting = async || {
+            database.count("pg_locks WHERE locktype = 'advisory' AND objid = 148 AND NOT granted").await > 0
+        };
+        until("the statement has begun", is_waiting).await;
+        for (table, prefix) in [("outbox", ""), ("outbox_deliveries", "@1:")] {
+            let fill = format!(
+                "INSERT INTO {table} (message_id, event_type, event_version, ordering_key, ordered, occurred_at, payload)
+                 SELECT gen_random_uuid(), 'a.b', 1, '{prefix}k' || n % 20, 1, now(), '1' FROM generate_series(1, 2000) AS n"
+            );
+            execute(&writer, &fill).await;
+        }
+        writer.commit().await.unwrap();
+    };
+    assert_eq!(tokio::join!(texts(&reader, report, ""), fill).0, [r#"[[false,true], ["@1:k7"]]"#]);
+    let read = texts(
+        &reader,
+        "sum(pg_stat_get_xact_tuples_returned(oid))",
+        "FROM pg_class WHERE relname LIKE 'outbox%'",
+    )
+    .await;
+    assert!(read[0].parse::<u32>().unwrap() < 10, "{read:?}");
+    reader.rollback().await.unwrap();
     database.drop().await;
 }
 

@@ -13,11 +13,20 @@ pub(super) struct ClaimSize<'a> {
     /// Whether the claim's size is fixed by a rate limit or by the free concurrency slots. Such a claim doesn't move
     /// the cursor at which the next scan begins.
     pub(super) is_exact: bool,
+    pub(super) wants_report: bool,
 }
 
 impl<'a> ClaimSize<'a> {
     pub(super) fn exactly(routes: &'a [EventName], rows: usize, payload_bytes: u64) -> Self {
-        Self { routes, token: LeaseToken::new(), rows, rows_per_event: rows, payload_bytes, is_exact: true }
+        Self {
+            routes,
+            token: LeaseToken::new(),
+            rows,
+            rows_per_event: rows,
+            payload_bytes,
+            is_exact: true,
+            wants_report: false,
+        }
     }
 
     pub(super) fn may_grow(&self) -> bool {
@@ -45,6 +54,7 @@ impl<'a> ClaimSize<'a> {
             routes: self.routes,
             proceed: shared.router.proceed(),
             since: None,
+            report_on: None,
         }
     }
 }

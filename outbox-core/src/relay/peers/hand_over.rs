@@ -55,16 +55,16 @@ pub(in crate::relay) struct Chosen {
 
 impl<'a> HandOvers<'a> {
     /// Queries which handlers are behind for these rows. Earlier rows were marked before the claim, so their deliveries
-    /// are visible. Returns `None` if the store fails.
+    /// are visible. The claim has found out already for the handlers `reported`, with the result `open_keys`. Returns `None` if the store fails.
     pub(in crate::relay) async fn read(
         shared: &'a RelayShared,
         plan: &'a Plan,
         table: Table,
         rows: &[ClaimedRow],
         direct: Vec<usize>,
+        (reported, open_keys): (&[String], BTreeSet<String>),
     ) -> Option<Self> {
-        let mut hand_overs =
-            Self { plan, router: &shared.router, open_keys: BTreeSet::new(), overtaken: Vec::new(), direct };
+        let mut hand_overs = Self { plan, router: &shared.router, open_keys, overtaken: Vec::new(), direct };
         if table == Table::Deliveries {
             return Some(hand_overs);
         }
@@ -72,11 +72,11 @@ impl<'a> HandOvers<'a> {
             Ok(overtaken) => hand_overs.overtaken = overtaken,
             Err(error) => return shared.record("claim", Err(error)),
         }
-        let keys = hand_overs.keys_to_check(rows);
+        let keys = hand_overs.keys_to_check(rows, reported);
         if !keys.is_empty() {
             let open = with_time_limit(STORE_TIMEOUT, shared.store.open_queue_keys(&keys)).await;
             // Recorded as a claim, so that the next successful claim restores the relay's health.
-            hand_overs.open_keys = shared.record("claim", open)?;
+            hand_overs.open_keys.extend(shared.record("claim", open)?);
         }
         Some(hand_overs)
     }
@@ -87,7 +87,7 @@ impl<'a> HandOvers<'a> {
     }
 
     /// Returns the queue keys for which a call with these rows could overtake a delivery.
-    fn keys_to_check(&self, rows: &[ClaimedRow]) -> BTreeSet<String> {
+    fn keys_to_check(&self, rows: &[ClaimedRow], reported: &[String]) -> BTreeSet<String> {
         let mut keys = BTreeSet::new();
         if self.plan.queues.is_empty() {
             return keys;
@@ -99,7 +99,10 @@ impl<'a> HandOvers<'a> {
             };
             let is_called = |id: &&str| !self.plan.hand_over[route].iter().any(|handed| handed == id);
             let direct = self.direct_readers(route).map(|(_, id)| id);
-            keys.extend(self.with_queues(route).filter(is_called).chain(direct).map(|id| queue_key(id, key)));
+            let called = self.with_queues(route).filter(is_called).chain(direct);
+            keys.extend(
+                called.filter(|id| !reported.iter().any(|known| known == id)).map(|id| queue_key(id, key)),
+            );
         }
         keys
     }

@@ -14,7 +14,7 @@ use crate::{
         catch_up::Job,
         delivery::{Table, queue_event, split_queue_name},
     },
-    tuning::{HEARTBEAT_EXPIRY, OCCURRED_AT_TOLERANCE},
+    tuning::{HEARTBEAT_EXPIRY, MAX_REPORTED_HANDLERS, OCCURRED_AT_TOLERANCE},
 };
 use chrono::{DateTime, Utc};
 use std::{
@@ -37,6 +37,9 @@ pub(crate) struct Plan {
     catch_ups: Vec<Job>,
     /// The ids of the handlers that have a queue.
     pub(in crate::relay) queues: BTreeSet<String>,
+    /// Those of them that this relay calls unless they are behind, so that claims report their open deliveries.
+    pub(in crate::relay) reported: Vec<String>,
+    pub(in crate::relay) has_other_relays: bool,
     /// The ids of the handlers that need a queue, because they are `independent` or are missing from its router.
     pub(in crate::relay) needed: BTreeSet<String>,
     /// Events that this relay doesn't claim, and why.
@@ -91,6 +94,11 @@ impl Planner<'_> {
             router.subscribers().filter(|own| own.is_independent).map(|own| own.id).collect();
         plan.needed.extend(independent.iter().map(|id| (*id).to_owned()));
         let has_queue = |id: &&str| control.queues.contains(*id);
+        let called =
+            router.entries().iter().filter(|entry| !entry.is_independent || entry.allows_direct_calls());
+        let reported = called.map(|entry| &*entry.id).filter(has_queue).take(MAX_REPORTED_HANDLERS);
+        plan.reported = reported.map(str::to_owned).collect();
+        plan.has_other_relays = control.relays.len() > 1;
 
         for (index, route) in router.routes().iter().enumerate() {
             let names = router.names_of(route);

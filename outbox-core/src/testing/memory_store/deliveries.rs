@@ -3,14 +3,15 @@
 use super::{MemoryStore, Tables};
 use crate::{
     event::MessageId,
-    row::OutboxRow,
+    row::{ClaimedRow, OutboxRow, Status},
     store::{
-        Ended, RegistryUpdate,
-        delivery::{Table, queue_name, split_queue_name},
+        ClaimReport, ClaimRequest, Ended, RegistryUpdate,
+        delivery::{Table, queue_key, queue_name, split_queue_name},
     },
     store_rules::{forbidden_call, is_expired, is_open, is_replaceable, set_uncertain},
 };
 use chrono::{DateTime, Utc};
+use std::collections::BTreeSet;
 
 impl MemoryStore {
     /// Returns the deliveries, oldest first. Their event names include the handler id, and their ordering keys include
@@ -18,6 +19,40 @@ impl MemoryStore {
     pub fn deliveries(&self) -> Vec<OutboxRow> {
         let public = |row: &OutboxRow| OutboxRow { id: Table::Deliveries.id(row.id), ..row.clone() };
         self.table(Table::Deliveries).rows.values().map(public).collect()
+    }
+
+    pub(super) fn open_keys(&self, keys: &BTreeSet<String>) -> BTreeSet<String> {
+        let tables = self.table(Table::Deliveries);
+        let open = tables.rows.values().filter(|row| is_open(row)).flat_map(|row| &row.envelope.ordering_key);
+        open.filter(|key| keys.contains(*key)).cloned().collect()
+    }
+
+    pub(super) fn report(
+        &self,
+        request: &ClaimRequest<'_>,
+        handlers: &[String],
+        rows: &[ClaimedRow],
+    ) -> ClaimReport {
+        let now = self.now();
+        let is_due = |row: &&OutboxRow| {
+            row.status == Status::Pending
+                && row.turn_at <= now
+                && request.routes.contains(&row.envelope.event_name())
+        };
+        let has_rows = |is_ordered| {
+            self.lock()
+                .rows
+                .values()
+                .filter(is_due)
+                .any(|row| row.envelope.ordering_key.is_some() == is_ordered)
+        };
+        let keys = rows.iter().flat_map(|row| &row.envelope.ordering_key);
+        let keys = keys.flat_map(|key| handlers.iter().map(|handler| queue_key(handler, key))).collect();
+        ClaimReport {
+            has_unordered_rows: has_rows(false),
+            has_ordered_rows: has_rows(true),
+            open_queue_keys: self.open_keys(&keys),
+        }
     }
 
     pub(super) fn change_registry(&self, update: &RegistryUpdate<'_>) -> u64 {

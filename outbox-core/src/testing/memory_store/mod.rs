@@ -32,8 +32,8 @@ use crate::{
         delivery::Table,
     },
     store_rules::{
-        HistoryEntry, after, age, before, is_ahead, is_expired, is_open, make_due, new_row, retry_early,
-        unfinished, waits_until,
+        HistoryEntry, after, age, before, is_ahead, is_expired, make_due, new_row, retry_early, unfinished,
+        waits_until,
     },
     wake::OutboxName,
 };
@@ -165,7 +165,9 @@ impl OutboxStore for MemoryStore {
         request: &ClaimRequest<'_>,
         recovery: Recovery,
     ) -> Result<Claimed, StoreError> {
-        Ok(self.finish_claim(request, self.claim_in_order(request, recovery)))
+        let claimed = self.claim_in_order(request, recovery);
+        let report = request.report_on.map(|handlers| self.report(request, handlers, &claimed.rows));
+        Ok(self.finish_claim(request, Claimed { report, ..claimed }))
     }
 
     async fn recover(&self, request: &ClaimRequest<'_>, recovery: Recovery) -> Result<Claimed, StoreError> {
@@ -281,9 +283,7 @@ impl OutboxStore for MemoryStore {
     }
 
     async fn open_queue_keys(&self, keys: &BTreeSet<String>) -> Result<BTreeSet<String>, StoreError> {
-        let tables = self.table(Table::Deliveries);
-        let open = tables.rows.values().filter(|row| is_open(row)).flat_map(|row| &row.envelope.ordering_key);
-        Ok(open.filter(|key| keys.contains(*key)).cloned().collect())
+        Ok(self.open_keys(keys))
     }
 
     async fn next_handled(

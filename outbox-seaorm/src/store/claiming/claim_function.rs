@@ -11,10 +11,16 @@ use crate::{
 };
 use outbox_core::{
     StoreError,
-    spi::{ClaimRequest, Claimed, JUST_CLAIMED, MAX_RUN, Recovery, log},
+    spi::{ClaimReport, ClaimRequest, Claimed, JUST_CLAIMED, MAX_RUN, Recovery, delivery::queue_key, log},
 };
-use sea_orm::{ConnectionTrait, DbErr};
+use sea_orm::{ConnectionTrait, DbErr, QueryResult};
+use serde_json::Value;
 use std::sync::atomic::Ordering::Relaxed;
+
+/// Adds the column `report` to the statement `:claim`. The keys in its arguments make it run after the claim.
+const WITH_REPORT: &str = "WITH claimed AS MATERIALIZED (:claim)
+    SELECT claimed.*, (SELECT CAST({index:outbox_claim_report}(CAST(:routes AS json), :since, :now, CAST(:queues AS json),
+        ARRAY(SELECT DISTINCT ordering_key FROM claimed WHERE id IS NOT NULL)) AS text)) AS report FROM claimed";
 
 /// The result of trying to claim with the function.
 pub(in crate::store) enum FunctionOutcome {
@@ -47,9 +53,28 @@ pub(in crate::store) async fn claim(
         .with("is_checked", store.ids.still_checked().unwrap_or(Param::Sql("TRUE")))
         .with("window", number(window))
         .with("run", number(MAX_RUN));
-    let mut rows = match store.db.query_all_raw(store.statement(sql, &params)).await {
-        // The function is missing, the login lacks a privilege, or the server is only compatible with PostgreSQL.
-        Err(error) if matches!(fault(&error), Fault::Other | Fault::Denied) => {
+    let report_on = request.report_on.filter(|_| !store.claims().lacks_report.load(Relaxed));
+    let statement = match report_on {
+        Some(handlers) => {
+            let queues: Value = handlers.iter().map(|handler| queue_key(handler, "")).collect();
+            let outer = store.claim_params(request).with("queues", queues.to_string());
+            store.statement(WITH_REPORT, &outer.with("claim", Param::Each(sql, vec![params])))
+        }
+        None => store.statement(sql, &params),
+    };
+    // A function is missing, the login lacks a privilege, or the server is only compatible with PostgreSQL.
+    let is_unusable = |error: &DbErr| matches!(fault(error), Fault::Other | Fault::Denied);
+    let mut rows = match store.db.query_all_raw(statement).await {
+        Err(error) if report_on.is_some() && is_unusable(&error) => {
+            log!(
+                info,
+                %error,
+                "light traffic needs more requests, because the function `outbox_claim_report` of table format 6 can't be called"
+            );
+            store.claims().lacks_report.store(true, Relaxed);
+            return Box::pin(claim(store, request, recovery, window)).await;
+        }
+        Err(error) if is_unusable(&error) => {
             log!(
                 warn,
                 %error,
@@ -68,7 +93,9 @@ pub(in crate::store) async fn claim(
     if !last.try_get::<bool>("", "is_checked").map_err(failed)? {
         return Ok(FunctionOutcome::Unchecked);
     }
-    let mut claimed = Claimed { oldest: last.try_get("", "oldest").map_err(failed)?, ..Claimed::default() };
+    let report = report_on.map(|_| report_in(last)).transpose().map_err(failed)?;
+    let mut claimed =
+        Claimed { oldest: last.try_get("", "oldest").map_err(failed)?, report, ..Claimed::default() };
     if last.try_get::<Option<i64>>("", "id").map_err(failed)?.is_none() {
         let is_declined = last.try_get::<Option<bool>>("", "is_declined").map_err(failed)? == Some(true);
         return Ok(if is_declined { FunctionOutcome::Declined } else { FunctionOutcome::Claimed(claimed) });
@@ -77,6 +104,13 @@ pub(in crate::store) async fn claim(
     rows.sort_by_cached_key(|row| row.try_get_by_index::<i64>(0).ok());
     add_claimed(&mut claimed, &rows)?;
     Ok(FunctionOutcome::Claimed(claimed))
+}
+
+fn report_in(row: &QueryResult) -> Result<ClaimReport, DbErr> {
+    let ((has_unordered_rows, has_ordered_rows), open_queue_keys) =
+        serde_json::from_str(&row.try_get::<String>("", "report")?)
+            .map_err(|error| DbErr::Json(error.to_string()))?;
+    Ok(ClaimReport { has_unordered_rows, has_ordered_rows, open_queue_keys })
 }
 
 async fn without_function(store: &SeaOrmStore) -> Result<FunctionOutcome, StoreError> {

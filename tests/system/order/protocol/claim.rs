@@ -31,6 +31,7 @@ fn request(world: &World) -> ClaimRequest<'static> {
         routes: &*ROUTES,
         proceed: &[],
         since: None,
+        report_on: None,
     }
 }
 
