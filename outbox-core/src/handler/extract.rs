@@ -88,7 +88,8 @@ impl Call {
         let others = self.messages()[1..].iter().map(|message| message.row().id).collect();
         let may_move = self.messages().iter().any(|message| message.lease().may_move());
         let moved = self.messages().iter().filter(|_| may_move).map(MessageContext::message_id).collect();
-        let dispatch = self.dispatch.clone().filter(|_| !may_move);
+        let dispatch =
+            self.dispatch.clone().filter(|_| !may_move).inspect(|dispatch| dispatch.set_committing(true));
         HandledRow { row, others, token, handler: self.handler.clone(), dispatch, moved }
     }
 

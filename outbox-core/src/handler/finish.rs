@@ -63,16 +63,31 @@ pub struct HandledRow {
 /// Permission for a handler's transaction to mark its rows as dispatched (finished for all handlers). A relay grants it
 /// if the rows need no other call, and the results of all earlier rows of their ordering keys are stored.
 #[derive(Clone, Debug, Default)]
-pub struct Dispatch(Arc<AtomicBool>);
+pub struct Dispatch(Arc<DispatchState>);
+
+#[derive(Debug, Default)]
+struct DispatchState {
+    is_committing: AtomicBool,
+    is_stored: AtomicBool,
+}
 
 impl Dispatch {
     /// Records that the handler's transaction has committed the rows as dispatched, so the relay skips that write.
     pub fn set_stored(&self) {
-        self.0.store(true, SeqCst);
+        self.0.is_stored.store(true, SeqCst);
     }
 
     pub(crate) fn is_stored(&self) -> bool {
-        self.0.load(SeqCst)
+        self.0.is_stored.load(SeqCst)
+    }
+
+    pub(crate) fn set_committing(&self, is_committing: bool) {
+        self.0.is_committing.store(is_committing, SeqCst);
+    }
+
+    /// Whether a transaction is using the permission. A mark of the relay would wait for its locks, and then be lost.
+    pub(crate) fn is_committing(&self) -> bool {
+        self.0.is_committing.load(SeqCst) && !self.is_stored()
     }
 }
 

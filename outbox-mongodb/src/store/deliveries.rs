@@ -8,10 +8,9 @@ use crate::{
 use mongodb::bson::{Document, doc};
 use outbox_core::{
     MessageId, OutboxRow,
-    operate::HandlerState,
     spi::{
         delivery::{Table, split_queue_name},
-        store_rules::{is_replaceable, set_uncertain},
+        store_rules::is_replaceable,
     },
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,37 +46,15 @@ pub(super) async fn add(tx: &Db, mut new: Vec<OutboxRow>, now: Time) -> Result<(
     };
     let (same, older): (Vec<_>, Vec<_>) = stored.into_iter().partition(is_same);
     reassign_message_ids(tx, older, now).await?;
-    let is_replaced = |stored: &Stored| {
-        let old = &stored.row.envelope;
-        is_replaceable(&stored.row)
-            && new.iter().any(|row| {
-                (row.envelope.message_id, &row.envelope.event_type) == (old.message_id, &old.event_type)
-            })
+    let is_copy = |OutboxRow { envelope: own, .. }: &OutboxRow,
+                   OutboxRow { envelope: other, .. }: &OutboxRow| {
+        (own.message_id, &own.event_type) == (other.message_id, &other.event_type)
     };
+    let is_replaced =
+        |stored: &Stored| is_replaceable(&stored.row) && new.iter().any(|row| is_copy(row, &stored.row));
     let (replaced, same): (Vec<_>, Vec<_>) = same.into_iter().partition(is_replaced);
     history::delete_with_rows(tx, Table::Deliveries, &replaced).await?;
-    let mut updates = Vec::new();
-    for stored in &same {
-        let is_copy = |row: &mut OutboxRow| {
-            let own = &row.envelope;
-            let other = &stored.row.envelope;
-            (own.message_id, &own.event_type) == (other.message_id, &other.event_type)
-        };
-        // A `Refused` duplicate stands for a call with an uncertain effect, so mark the existing delivery as
-        // uncertain.
-        for copy in new.extract_if(.., is_copy) {
-            if stored.row.finished_at.is_some() {
-                continue;
-            }
-            let refused = copy.progress.iter().find(|(_, state)| **state == HandlerState::Refused);
-            if let Some(((handler, _), (_, error))) = refused.zip(copy.last_error.as_ref()) {
-                let mut changed = stored.row.clone();
-                set_uncertain(&mut changed, handler, error);
-                updates.extend(stored.changed_to(&changed));
-            }
-        }
-    }
-    tx.update(Name::Rows(Table::Deliveries), updates).await?;
+    new.retain(|row| !same.iter().any(|stored| is_copy(row, &stored.row)));
     insert(tx, Table::Deliveries, new).await.map(drop)
 }
 

@@ -155,7 +155,6 @@ async fn a_failed_call_is_the_first_attempt_of_its_delivery() {
     log.assert_in_order(INDEX, 0..4, 2);
 }
 
-/// The later rows are released, and nothing would record a call with them.
 #[outbox_tests::test(start_paused = true)]
 async fn a_call_waits_until_the_ordinary_handlers_have_had_the_earlier_events() {
     let (store, log) = (MemoryStore::default(), Log::default());

@@ -13,8 +13,8 @@ pub(super) struct Outlook {
     has_unordered_rows: bool,
     /// Whether the last unordered claim has found rows. The report can miss further ones, because it has the ordered cursor.
     pub(super) has_unordered_backlog: bool,
-    /// Whether the last claim was so large that more are probably waiting. A report would then only slow the next one down.
-    pub(super) do_rows_wait: bool,
+    /// Whether the last claim had half a batch or more. So many rows share the requests that a report would save.
+    pub(super) was_large: bool,
 }
 
 impl Outlook {

@@ -4,9 +4,9 @@
 //! and decided by the same code. The calls of one handler for a run form a *chain*. This module has the loop's part:
 //!
 //! 1. A call starts when the chain's earlier calls have succeeded, and the ordinary handlers have succeeded for the earlier rows.
-//!    Otherwise its row could be released, and nothing would record the call.
+//!    So the handler sees what they have written, as it does with a delivery.
 //! 2. A row ends when its ordinary handlers and its direct calls have ended. It waits at most [`MAX_DIRECT_WAIT`] for the calls,
-//!    and then they *let it go*.
+//!    and then they *let it go*. Only a commit that marks the row itself is awaited for longer.
 //! 3. The row's mark stores no delivery for a call that has succeeded, and a pending one for a call that hasn't begun. A call that
 //!    has failed or is still running gets a delivery that this relay has claimed already; `leased` continues with that.
 //!
@@ -24,9 +24,10 @@ use super::{
 };
 use crate::{
     clock::now,
+    handler::Dispatch,
     row::Transition,
     store::delivery::Table,
-    tuning::{MARK_DELAY, MAX_DIRECT_WAIT},
+    tuning::{BUSY_MARK_DELAY, MARK_DELAY, MAX_DIRECT_WAIT},
 };
 use leased::LeasedCalls;
 use parking_lot::Mutex;
@@ -52,8 +53,8 @@ pub(super) struct DirectCalls {
     batches_at: Option<Instant>,
     /// The number of held rows whose ordinary handlers haven't ended.
     unended: usize,
-    /// When rows of these runs stop waiting for their calls, in ascending order.
-    deadlines: VecDeque<(Instant, u64)>,
+    /// When rows of these runs stop waiting for their calls.
+    deadlines: BTreeSet<(Instant, u64)>,
     leased: LeasedCalls,
 }
 
@@ -100,7 +101,7 @@ impl DirectCalls {
             collected: BTreeSet::new(),
             batches_at: None,
             unended: 0,
-            deadlines: VecDeque::new(),
+            deadlines: BTreeSet::new(),
         }
     }
 
@@ -196,7 +197,7 @@ impl DirectCalls {
         held.goes_at.get_or_init(|| goes_at);
         held.ended = Some(row);
         if !held.may_go() {
-            self.deadlines.push_back((goes_at, id));
+            self.deadlines.insert((goes_at, id));
         }
         self.unended -= 1;
         self.release(id, ended);
@@ -251,8 +252,10 @@ impl DirectCalls {
 
     /// Waits for a deadline or for the ids of deliveries. Adds the rows that can be marked then to `ended`. Cancel safe.
     pub(super) async fn wait(&mut self, ended: &mut Vec<EndedRow>) {
-        while self.deadlines.pop_front_if(|(_, run)| !self.runs.contains_key(run)).is_some() {}
-        let next = self.deadlines.front().map(|(at, _)| *at).into_iter().chain(self.batches_at).min();
+        while self.deadlines.first().is_some_and(|(_, run)| !self.runs.contains_key(run)) {
+            self.deadlines.pop_first();
+        }
+        let next = self.deadlines.first().map(|(at, _)| *at).into_iter().chain(self.batches_at).min();
         let deadline = async {
             match next {
                 Some(at) => sleep_until(at.into()).await,
@@ -264,8 +267,12 @@ impl DirectCalls {
             () = self.leased.wait(ended) => {}
             () = deadline => {}
         }
-        while let Some((_, run)) = self.deadlines.pop_front_if(|(at, _)| *at <= now()) {
-            self.release(run, ended);
+        for (_, id) in Vec::from_iter(self.deadlines.extract_if(..=(now(), u64::MAX), |_| true)) {
+            self.release(id, ended);
+            // No message announces that a commit has failed, and that its events are called one by one.
+            if self.runs.get(&id).is_some_and(|run| run.rows[0].is_late()) {
+                self.deadlines.insert((now() + BUSY_MARK_DELAY, id));
+            }
         }
     }
 
@@ -321,11 +328,17 @@ impl Chain {
 }
 
 impl HeldRow {
+    fn is_late(&self) -> bool {
+        self.goes_at.get().is_some_and(|at| *at <= now())
+    }
+
     fn may_go(&self) -> bool {
-        let is_late = |at: &Instant| *at <= now();
-        self.goes_at
-            .get()
-            .is_some_and(|at| self.calls.iter().all(|call| call.results().has_ended) || is_late(at))
+        let is_late = self.is_late();
+        let lets_go = |call: &Arc<Row>| {
+            let results = call.results();
+            results.has_ended || (is_late && !results.dispatch.as_ref().is_some_and(Dispatch::is_committing))
+        };
+        self.ended.is_some() && self.calls.iter().all(lets_go)
     }
 
     fn is_unstarted(&self) -> bool {

@@ -7,7 +7,7 @@ use crate::{
         catch_up::{Job, Reached, STILL_UNCERTAIN, Step},
         delivery::{Table, event_type_of, queue_key, queue_name},
     },
-    store_rules::{is_open, is_unhandled, new_delivery, operated, past, past_row},
+    store_rules::{is_open, is_unhandled, new_delivery, operated, past, past_row, set_uncertain},
 };
 use std::collections::BTreeSet;
 
@@ -60,18 +60,14 @@ impl MemoryStore {
             if let Some(new_id) = deliveries.reassign_colliding_id(&row) {
                 outbox.copy_effects(row.envelope.message_id, new_id, now);
             }
-            deliveries.add_delivery(new_delivery(
-                &handler,
-                &row,
-                Some(operated(&by, reason.as_deref())),
-                now,
-            ));
+            let mut delivery = new_delivery(&handler, &row, Some(operated(&by, reason.as_deref())), now);
+            if step.uncertain.contains(id) {
+                set_uncertain(&mut delivery, &handler, STILL_UNCERTAIN);
+            }
+            deliveries.add_delivery(delivery);
             let new = deliveries.rows.keys().next_back().copied().unwrap_or(*id);
             for entry in deliveries.history.iter_mut().filter(|entry| replaced.contains(&entry.id)) {
                 entry.id = new;
-            }
-            if step.uncertain.contains(id) {
-                deliveries.set_uncertain(&handler, &row, STILL_UNCERTAIN);
             }
             // A delivery of an earlier step can have lost its turn behind the one that is now replaced.
             if let Some(key) = &row.envelope.ordering_key {

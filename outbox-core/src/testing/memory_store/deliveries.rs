@@ -6,9 +6,9 @@ use crate::{
     row::{ClaimedRow, OutboxRow, Status},
     store::{
         ClaimReport, ClaimRequest, Ended, RegistryUpdate,
-        delivery::{Table, queue_key, queue_name, split_queue_name},
+        delivery::{Table, queue_key, split_queue_name},
     },
-    store_rules::{forbidden_call, is_expired, is_open, is_replaceable, set_uncertain},
+    store_rules::{forbidden_call, is_expired, is_open, is_replaceable},
 };
 use chrono::{DateTime, Utc};
 use std::collections::BTreeSet;
@@ -124,18 +124,6 @@ impl Tables {
         self.delete_with_history(delivered.as_slice());
         if self.of_message(&delivery.envelope).next().is_none() {
             self.insert(delivery);
-        }
-    }
-
-    /// Records on the unfinished copy of `row` in the handler's queue that an earlier call may have taken effect, so
-    /// that the handler isn't called again.
-    pub(super) fn set_uncertain(&mut self, handler: &str, row: &OutboxRow, error: &str) {
-        let name = queue_name(handler, &row.envelope.event_type);
-        for delivery in self.rows.values_mut().filter(|delivery| delivery.finished_at.is_none()) {
-            if delivery.envelope.message_id == row.envelope.message_id && delivery.envelope.event_type == name
-            {
-                set_uncertain(delivery, handler, error);
-            }
         }
     }
 
