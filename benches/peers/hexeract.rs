@@ -38,15 +38,18 @@ fn task() -> Command {
     command(&std::env::args().skip(1).collect::<Vec<_>>())
 }
 
-/// With a pool, it writes a row. Its handlers get no transaction, so the row can be written twice.
-struct Note(Arc<Sink>, Option<PgPool>);
+/// With a pool, it writes a number of rows, each with its own commit. Its handlers get no transaction, so a row can be written twice.
+struct Note(Arc<Sink>, Option<(PgPool, i64)>);
 
 impl Handler<OrderPlaced> for Note {
     type Error = OutboxError;
 
     async fn handle(&self, event: OrderPlaced, _: &HandlerContext) -> Result<(), OutboxError> {
-        if let Some(pool) = &self.1 {
-            sqlx::query(EFFECT).bind(event.order_id.cast_signed()).execute(pool).await.expect("a row");
+        if let Some((pool, rows)) = &self.1 {
+            for row in 0..*rows {
+                let number = event.order_id.cast_signed() * rows + row;
+                sqlx::query(EFFECT).bind(number).execute(pool).await.expect("a row");
+            }
         }
         let pause = self.0.pause(event.order_id);
         if !pause.is_zero() {
@@ -70,11 +73,12 @@ async fn save(pool: PgPool, publisher: Arc<PgOutboxPublisher>, order_id: u64, pa
 }
 
 fn work(pool: &PgPool, workers: usize, sink: &Arc<Sink>) -> anyhow::Result<()> {
+    let rows = if std::env::args().any(|argument| argument == "three") { 3 } else { 1 };
     for _ in 0..workers {
         let mut handlers: HashMap<&'static str, Arc<dyn ErasedHandler>> = HashMap::new();
         let note = Note(
             sink.clone(),
-            matches!(task(), Command::Usual(_) | Command::Sustained(_)).then(|| pool.clone()),
+            matches!(task(), Command::Usual(_) | Command::Sustained(_)).then(|| (pool.clone(), rows)),
         );
         handlers.insert(OrderPlaced::EVENT_TYPE, Arc::new(TypedHandler::new(note)));
         let defaults = OutboxWorkerConfig::default();

@@ -15,6 +15,7 @@
 //! | `latency` | median microseconds from a commit to the handler of its unordered event |
 //! | `beside` | as `ordered`, while a million deliveries of other events wait for an independent handler that is down |
 //! | `handing` | the same, and that handler is also owed each of the drained events |
+//! | `beside-slow` | as `ordered`, while an independent handler takes 30 ms for each event |
 //! | `memory` | the most megabytes that the process needs for `beside` |
 
 // This program prints its results.
@@ -104,8 +105,8 @@ async fn main() {
         "{:.0}",
         match &**work {
             "save" | "append" => produce(&db, events, work == "append").await,
-            "unordered" | "ordered" | "few-keys" | "two-relays" | "tx" | "beside" | "handing" =>
-                drain(&db, events, work).await,
+            "unordered" | "ordered" | "few-keys" | "two-relays" | "tx" | "beside" | "handing"
+            | "beside-slow" => drain(&db, events, work).await,
             "usual-empty" | "usual-tx" | "usual-batch" =>
                 usual(&db, url, events, KEYS, &work["usual-".len()..]).await,
             "one-key-empty" | "one-key-tx" | "one-key-batch" =>
@@ -175,7 +176,7 @@ fn start_relay(db: &DatabaseConnection, router: RouterBuilder) {
 fn report_calls(db: &DatabaseConnection, work: &str) -> mpsc::UnboundedReceiver<Instant> {
     let (calls, called) = mpsc::unbounded_channel();
     for _ in 0..if work == "two-relays" { 2 } else { 1 } {
-        start_relay(db, with_failing_handler(reporting_router(work, calls.clone()), work));
+        start_relay(db, with_troubled_handler(reporting_router(work, calls.clone()), work));
     }
     called
 }
@@ -214,11 +215,16 @@ fn batches(calls: mpsc::UnboundedSender<Instant>) -> RouterBuilder {
     )
 }
 
-fn with_failing_handler(router: RouterBuilder, work: &str) -> RouterBuilder {
+fn with_troubled_handler(router: RouterBuilder, work: &str) -> RouterBuilder {
     let down = async |_| Err::<(), _>(HandlerError::unavailable("it is down"));
+    let slow = async |_: Placed| {
+        tokio::time::sleep(Duration::from_millis(30)).await;
+        Ok::<_, HandlerError>(())
+    };
     match work {
         "beside" => router.on_any("bench.down", "bench.waiting", down).independent("bench.down"),
         "handing" => router.on_any("bench.down", "bench.*", down).independent("bench.down"),
+        "beside-slow" => router.on("slow.call", slow).independent("slow.call"),
         _ => router,
     }
 }
@@ -262,6 +268,10 @@ async fn drain(db: &DatabaseConnection, events: u32, work: &str) -> f64 {
     }
     if matches!(work, "beside" | "handing") {
         fill_deliveries(db).await;
+    } else {
+        db.execute_unprepared("DELETE FROM outbox_deliveries")
+            .await
+            .expect("no deliveries of an earlier run");
     }
     rate(db, events, work).await
 }

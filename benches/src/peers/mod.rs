@@ -10,7 +10,7 @@
 //! | `order N WORKERS` | the same with a hundred ordering keys | `rate start steady inversions` |
 //! | `usual N KEYS CALLS` | handle a backlog of ordered events of 1 kB, and write a row for each. CALLS is `single`, `loop` or `batch` | `rate start steady` |
 //! | `latency RATE SECONDS TROUBLE` | save at a constant rate while handling | `p50 p99 dead` |
-//! | `sustained N SECONDS [CALLS]` | age the tables with N events, then save and handle concurrently. CALLS is `batches` or `single`, for cf-gears | `rate p50 p99` |
+//! | `sustained N SECONDS [CALLS]` | age the tables with N events, then save and handle concurrently. CALLS is `batches` or `single` for cf-gears, and `single` or `three` for hexeract | `rate p50 p99` |
 //! | `light RATE SECONDS` | save RATE events a second while handling, with default settings | `p50 p99` |
 //! | `fill N` | store a backlog and exit | |
 //! | `work N` | handle the backlog and print the number of each event, until killed | |

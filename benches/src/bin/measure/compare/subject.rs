@@ -56,7 +56,8 @@ impl Subject {
 
     /// The number of handlers that each insert a row for an event.
     pub(crate) fn handlers(&self) -> u8 {
-        if self.start.last().is_some_and(|subject| subject == "three-independent") { 3 } else { 1 }
+        let has_three = |word: &String| ["three-independent", "five-independent", "three"].contains(&&**word);
+        if self.start.iter().chain(&self.arguments).any(has_three) { 3 } else { 1 }
     }
 
     /// Builds the peers, in the target directory of this program.
@@ -180,8 +181,10 @@ impl Subject {
             peer(GEARS, "batches", ", batches"),
             Some(own("this library, on a pool", "pool")),
             Some(own("this library, on a pool, independent", "independent-pool")),
-            Some(own("this library, on a pool, three independent", "three-independent")),
             peer(HEXERACT, "single", ""),
+            Some(own("this library, on a pool, three independent", "three-independent")),
+            Some(own("this library, on a pool, five independent", "five-independent")),
+            peer(HEXERACT, "three", ", three INSERTs"),
             Some(own("this library, a `Tx` for each event", "ours")),
             Some(own("this library, a `Tx` for each event, independent", "independent-tx")),
             peer(RIVER, "single", ""),

@@ -12,6 +12,7 @@ use std::{
         Mutex,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
+    time::Duration,
 };
 
 mod order {
@@ -77,6 +78,28 @@ async fn write_as_one_of_three(
     Ok(())
 }
 
+fn with_three_writers(router: RouterBuilder) -> RouterBuilder {
+    (0..3).fold(router, |router, handler| {
+        router.on(
+            &format!("bench.write-{handler}"),
+            move |event: OrderCreated, State(db): State<DatabaseConnection>| {
+                write_as_one_of_three(db, event.number, handler)
+            },
+        )
+    })
+}
+
+/// Adds two handlers that wait for other systems, for 2 and for 150 ms. The rate and the latency don't include them.
+fn with_other_systems(router: RouterBuilder) -> RouterBuilder {
+    [("quick.call", 2), ("slow.call", 150)].into_iter().fold(router, |router, (id, millis)| {
+        let call = move |_: OrderCreated| async move {
+            tokio::time::sleep(Duration::from_millis(millis)).await;
+            Ok::<_, HandlerError>(())
+        };
+        router.on(id, call).without_slot(id)
+    })
+}
+
 async fn write(db: &impl ConnectionTrait, number: i64) -> Result<(), HandlerError> {
     insert(db, number).await?;
     sustained::handled(number.cast_unsigned());
@@ -101,14 +124,8 @@ pub(crate) async fn run(url: &str, size: Sustained, subject: &str) {
         .expect("a table");
     let add_handler = |router: RouterBuilder| match subject {
         "batches" => router.on_batch(ID, BATCH as usize, write_batch),
-        "three-independent" => (0..3).fold(router, |router, handler| {
-            router.on(
-                &format!("{ID}-{handler}"),
-                move |event: OrderCreated, State(db): State<DatabaseConnection>| {
-                    write_as_one_of_three(db, event.number, handler)
-                },
-            )
-        }),
+        "three-independent" => with_three_writers(router),
+        "five-independent" => with_other_systems(with_three_writers(router)),
         "pool" | "independent-pool" => router
             .on(ID, async |event: OrderCreated, State(db): State<DatabaseConnection>| {
                 write(&db, event.number).await

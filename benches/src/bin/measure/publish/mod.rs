@@ -61,16 +61,19 @@ async fn client_alone(broker: &impl Broker, rows: usize) -> f64 {
 }
 
 /// Publishes all events and counts them.
-fn router(publisher: impl Publisher, count: Box<dyn Fn() + Send + Sync>) -> Router {
+fn router(publisher: impl Publisher, count: Box<dyn Fn() + Send + Sync>, is_independent: bool) -> Router {
     let publisher = Counted { publisher, count };
     let publication = Publication::new("bench.publish", publisher).events("bench.*").to("bench");
-    Router::builder().publish(publication).build().expect("a router")
+    let router = Router::builder().publish(publication);
+    if is_independent { router.independent("*") } else { router }.build().expect("a router")
 }
 
 async fn compare<B: Broker>(database: &str, url: &str, size: Size) {
     let (db, broker) = (connect(database).await, B::connect(url).await);
-    println!("| events | empty handler | client alone | published | relative to the handler |");
-    println!("| --- | ---: | ---: | ---: | ---: |");
+    println!(
+        "| events | empty handler | client alone | published | relative to the handler | independent | relative to the handler |"
+    );
+    println!("| --- | ---: | ---: | ---: | ---: | ---: | ---: |");
     for backlog in [Backlog::Unordered, Backlog::Keys(1_000), Backlog::Keys(1)] {
         let rows = size.of(if backlog == Backlog::Keys(1) { 2_000 } else { 20_000 });
         let mut rounds = Vec::new();
@@ -79,12 +82,18 @@ async fn compare<B: Broker>(database: &str, url: &str, size: Size) {
             let alone = client_alone(&broker, rows).await;
             fill(&db, backlog, rows).await;
             let empty = drain(&db, 1, rows).await;
-            fill(&db, backlog, rows).await;
-            let published = drain_to(&db, 1, rows, |count| router(broker.publisher(), count)).await;
-            rounds.push([empty, alone, published, published / empty]);
+            let publish = async |is_independent| {
+                fill(&db, backlog, rows).await;
+                drain_to(&db, 1, rows, |count| router(broker.publisher(), count, is_independent)).await
+            };
+            let (ordinary, independent) = (publish(false).await, publish(true).await);
+            rounds.push([empty, alone, ordinary, ordinary / empty, independent, independent / empty]);
         }
-        let [empty, alone, published, ratio] = medians(&rounds);
-        println!("| {} | {empty:.0} | {alone:.0} | {published:.0} | {ratio:.2} |", backlog.name());
+        let [empty, alone, ordinary, ordinary_ratio, independent, independent_ratio] = medians(&rounds);
+        println!(
+            "| {} | {empty:.0} | {alone:.0} | {ordinary:.0} | {ordinary_ratio:.2} | {independent:.0} | {independent_ratio:.2} |",
+            backlog.name()
+        );
     }
 }
 
