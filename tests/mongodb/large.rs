@@ -28,9 +28,8 @@ async fn large_events_are_handed_over_in_small_transactions() {
     let events: Vec<_> = (0..12).map(|_| note(500_000)).collect();
     mongo.append(&events).await;
     let (traffic, options) = Traffic::record(&server.url).await;
-    let relay = relay(MongoStore::with_options(options, mongo.db.name()).unwrap()).spawn().await.unwrap();
-    mongo.until_drained().await;
-    relay.shutdown().await.unwrap();
+    // A pass makes no direct calls.
+    relay(MongoStore::with_options(options, mongo.db.name()).unwrap()).pass().await.unwrap();
     let copies: Vec<_> =
         traffic.sent("insert").iter().map(|sent| sent.get_array("documents").unwrap().len()).collect();
     assert!(copies.iter().sum::<usize>() >= 36 && copies.iter().all(|copies| *copies <= 8), "{copies:?}");

@@ -25,7 +25,8 @@ pub(super) fn batching(shared: &RelayShared, task: &RowTask) -> Option<Batching>
     }
     if let Some(max_rows) = shared.max_batch_rows(entry) {
         // A batch of one row would be called twice after a failure.
-        let fits = task.delivery_of.is_some() && !shared.gates.get(handler).was_in_failed_batch(row.id);
+        let fits = task.delivery_of.is_some()
+            && !shared.gates.get(handler).was_in_failed_batch(row.envelope.message_id);
         return fits.then_some(Batching { handler, min_rows: 2, max_rows, mixes_keys: true });
     }
     let publication = entry.publication.as_ref()?;

@@ -389,18 +389,6 @@ async fn a_slow_batch_commits_to_its_deliveries_and_is_not_repeated() {
 }
 
 #[outbox_tests::test(start_paused = true)]
-async fn a_direct_call_that_is_still_running_stops_further_ones() {
-    let ledger = Ledger::whose_direct_call(Fate::Hangs);
-    ledger.append(0..1, 2);
-    let relay = ledger.run(Router::builder()).await;
-    sleep(Duration::from_secs(2)).await;
-    ledger.append(1..2, 2);
-    ledger.assert_booked(0..2, 2).await;
-    relay.stop().await;
-    assert_eq!(ledger.direct(), [[0]]);
-}
-
-#[outbox_tests::test(start_paused = true)]
 async fn a_transaction_with_a_snapshot_gets_deliveries() {
     struct Snapshot;
     impl FromMessage for Snapshot {

@@ -291,3 +291,17 @@ async fn handlers_that_are_equally_slow_hold_back_nobody() {
     log.set(INDEX, Behaviour::Take(Duration::from_millis(15)));
     assert_eq!(backlog(&log, log.router(&[INDEX, MAIL]).independent("*")).await.0, 0);
 }
+
+#[outbox_tests::test(start_paused = true)]
+async fn a_call_that_was_let_go_stops_the_direct_calls_of_other_keys() {
+    let (memory, mails) = (MemoryStore::default(), Mails::default());
+    let (store, deliveries) = counting(&memory);
+    append(&memory, 0..1, 2);
+    let relay =
+        run(&store, "shop", mails.slow_once(outbox_core::Router::builder(), Duration::from_secs(5))).await;
+    sleep(Duration::from_secs(2)).await;
+    append(&memory, 1..2, 2);
+    until_finished(&memory).await;
+    relay.stop().await;
+    assert_eq!((deliveries.load(SeqCst), mails.calls()), (2, vec![(0, 1), (1, 1)]));
+}

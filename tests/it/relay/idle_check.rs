@@ -173,8 +173,8 @@ async fn under_steady_traffic_hardly_any_check_precedes_a_claim() {
         // The other checks have replaced a poll.
         let calls = idle.take_calls();
         let times = |call| calls.get(call).map_or(&[][..], Vec::as_slice);
-        let wasted = times("due").iter().filter(|at| times("claim").contains(at)).count();
-        let claims = times("claim").len();
+        let wasted = times("due").iter().filter(|at| times("claim-ordered").contains(at)).count();
+        let claims = times("claim-ordered").len();
         assert!(wasted <= claims / 20, "{is_announced}: {wasted} for {claims}");
     }
     idle.running.stop().await;

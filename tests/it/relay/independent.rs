@@ -128,7 +128,7 @@ async fn a_dead_delivery_is_reported_with_its_handler_and_blocks_only_that() {
     assert_eq!((log.calls("mail.send"), log.calls("search.index")), (vec![0], vec![0, 1, 2, 3]));
     let letter = letters.lock().unwrap().pop().unwrap();
     assert!(
-        letter.to_string().starts_with("outbox row -2 (deploys.step-taken.v1 for mail.send) is dead"),
+        letter.to_string().starts_with("outbox row -1 (deploys.step-taken.v1 for mail.send) is dead"),
         "{letter}"
     );
     log.set("mail.send", Behaviour::Succeed);

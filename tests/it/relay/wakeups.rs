@@ -43,7 +43,7 @@ struct Sleeper<'a> {
     database: &'a TestDatabase,
     prefix: &'static str,
     relay: RelayHandle,
-    /// The number of its claims. Each wake-up causes two: one for ordered events and one for the others.
+    /// The number of its claims. A poll has two, for ordered and unordered events. On PostgreSQL, a wake-up can need only one.
     claims: Arc<AtomicUsize>,
 }
 
@@ -148,7 +148,7 @@ async fn a_forwarded_wake_up_names_its_outbox(database: &TestDatabase) {
     forwarding.abort();
     named.until_dispatched(saved).await;
     let receiving = tokio::spawn(notify::receive_wakeups(db.clone()));
-    until("the new connection has woken all relays", async || other.claims.load(SeqCst) == 4).await;
+    until("the new connection has woken all relays", async || other.claims.load(SeqCst) == 3).await;
     for received in 1..=20 {
         append_elsewhere(db, &[placed(1)]).await;
         db.execute_unprepared(&format!("SELECT pg_notify('outbox', '{payload}')")).await.unwrap();
@@ -158,5 +158,5 @@ async fn a_forwarded_wake_up_names_its_outbox(database: &TestDatabase) {
     for sleeper in [&named, &other] {
         sleeper.relay.shutdown().await.unwrap();
     }
-    assert_eq!(other.claims.load(SeqCst), 4);
+    assert_eq!(other.claims.load(SeqCst), 3);
 }

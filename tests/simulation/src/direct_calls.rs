@@ -60,7 +60,8 @@ fn assert_promises(
         ..Scenario::of(0).settings
     };
     let modes = mode.map(|mode| (Handler::Mail, mode)).into_iter().collect();
-    let build = Build { independent: [Handler::Mail].into(), modes, ..Build::complete() };
+    let handlers = [Handler::Mail, Handler::Sms].into();
+    let build = Build { handlers, independent: [Handler::Mail].into(), modes, ..Build::complete() };
     let start = [(0, Step::Deploy(Program::Shop, 0, Rollout::Beside)), (1_000, save(1))];
     let steps = start.into_iter().chain(steps).map(|(millis, step)| (Duration::from_millis(millis), step));
     let scenario = Scenario { settings, builds: vec![build], steps: steps.collect(), noise: 0 };

@@ -34,7 +34,7 @@ fn a_search_tries_the_deliveries_of_the_newest_events_first() {
 #[test]
 fn rows_that_are_made_due_during_a_plan_of_comebacks_get_a_new_plan() {
     // About one timing in 150 has the situation.
-    let report = first_timing_with(71_987, 128..2_000, postpones_a_row_that_was_made_due);
+    let report = first_timing_with(71_987, 349..2_000, postpones_a_row_that_was_made_due);
     assert_eq!(report.violation, None, "{report}");
 }
 

@@ -156,13 +156,11 @@ impl<'a> BatchCall<'a, '_> {
         rows.iter().map(|owned| (owned, Ok(()))).collect()
     }
 
-    /// Keeps the rows out of further batches. Direct calls would get other ids as deliveries.
+    /// Keeps the events out of further batches.
     fn remember_failure(&self) {
-        if self.rows[0].row.task.direct.is_some() {
-            self.gate.pace.record_failed_batch();
-        } else {
-            self.gate.record_failed_batch(self.rows.iter().map(|owned| owned.row.task.claimed.id));
-        }
+        self.gate.pace.record_failed_batch();
+        self.gate
+            .record_failed_batch(self.rows.iter().map(|owned| owned.row.task.claimed.envelope.message_id));
     }
 
     /// Reports a failure only to the observers, because the handler gets the events again.

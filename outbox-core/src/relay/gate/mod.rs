@@ -27,8 +27,9 @@ pub(super) use waits::not_started;
 use super::config::RelayConfig;
 use crate::{
     clock::circuit_time,
+    event::MessageId,
     router::{CircuitPolicy, Entry, age_limit::AgeBudget},
-    row::{ClaimedRow, Failure, RowId},
+    row::{ClaimedRow, Failure},
     store::HeaderFilter,
     tuning::{
         GATE_TIMEOUT, MAX_DESTINATION_BACKOFF, MAX_TRACKED_ENTRIES, ROWS_PER_PROBE, TENANT_SLOT_DIVISOR,
@@ -122,8 +123,8 @@ struct GateState {
     search: Option<ProbeSearch>,
     tenants: Tenants,
     retries: EarlyRetries,
-    /// The rows of failed batches. They are called individually, even after a later claim.
-    failed_batch_rows: BTreeSet<RowId>,
+    /// The messages of failed batches. They are called individually, even after a later claim or a hand-over.
+    failed_messages: BTreeSet<MessageId>,
     /// The number of rows that were postponed without a call since the last rate-limited claim for the handler.
     rejected_rows: usize,
     /// The error of the last call, if its destination or tenant is unavailable and no call has succeeded recently. The
@@ -141,7 +142,7 @@ impl Gate {
             search: None,
             tenants: Tenants::new(share, entry.publication.is_some()),
             retries: EarlyRetries::default(),
-            failed_batch_rows: BTreeSet::new(),
+            failed_messages: BTreeSet::new(),
             rejected_rows: 0,
             destination_error: None,
         };
@@ -349,18 +350,18 @@ impl Gate {
         self.state.lock().search.iter_mut().for_each(ProbeSearch::stop_early_probes);
     }
 
-    /// Records the rows of a failed batch, so that they aren't batched again.
-    pub(super) fn record_failed_batch(&self, rows: impl Iterator<Item = RowId>) {
-        let failed_batch_rows = &mut self.state.lock().failed_batch_rows;
-        failed_batch_rows.extend(rows);
-        // The ids of deliveries are negative, so the last is the oldest.
-        while failed_batch_rows.len() > MAX_TRACKED_ENTRIES {
-            failed_batch_rows.pop_last();
+    /// Records the messages of a failed batch, so that they aren't batched again.
+    pub(super) fn record_failed_batch(&self, messages: impl Iterator<Item = MessageId>) {
+        let failed_messages = &mut self.state.lock().failed_messages;
+        failed_messages.extend(messages);
+        // Generated ids begin with their time, so the first is the oldest.
+        while failed_messages.len() > MAX_TRACKED_ENTRIES {
+            failed_messages.pop_first();
         }
     }
 
-    pub(super) fn was_in_failed_batch(&self, row: RowId) -> bool {
-        self.state.lock().failed_batch_rows.contains(&row)
+    pub(super) fn was_in_failed_batch(&self, message: MessageId) -> bool {
+        self.state.lock().failed_messages.contains(&message)
     }
 
     /// Returns how many rows to claim when the rate limit allows `permits` calls. Rows that are postponed without a

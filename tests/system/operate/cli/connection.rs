@@ -35,9 +35,9 @@ async fn migrate_up_creates_missing_tables(database: &TestDatabase) {
     }
     outbox(database, &["doctor"]).await.failed(1, "outbox migrate up");
     let before = outbox(database, &["migrate", "status"]).await;
-    assert_eq!((before.code, before.out.matches("  -").count()), (Some(1), 4), "{before:?}");
+    assert_eq!((before.code, before.out.matches("  -").count()), (Some(1), 5), "{before:?}");
     let made = outbox(database, &["migrate", "up"]).await.success();
-    assert_eq!(made.out.matches("outbox_migrations").count(), 4, "{made:?}");
+    assert_eq!(made.out.matches("outbox_migrations").count(), 5, "{made:?}");
     assert_eq!(outbox(database, &["migrate", "up"]).await.success(), made, "repeating it changes nothing");
     let status = outbox(database, &["migrate", "status", "--json"]).await.success().json();
     assert_eq!(status["migrations"][0]["recorded_in"], json!("outbox_migrations"));
