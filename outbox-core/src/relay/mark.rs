@@ -35,6 +35,7 @@ use tokio::{
 use tracing::Instrument;
 
 /// The result of a row that has yet to be written to the store.
+#[expect(clippy::struct_excessive_bools, reason = "each is a fact about the row")]
 pub(super) struct PendingMark {
     mark: Mark,
     /// The number of earlier attempts to write this mark. They failed, but the database may have committed them.

@@ -106,7 +106,6 @@ impl RowTask {
 
 /// The results of a row's handlers so far.
 #[derive(Default)]
-#[expect(clippy::struct_excessive_bools, reason = "the task and the loop set them independently")]
 pub(super) struct Results {
     pub(super) reports: Vec<HandlerReport>,
     /// Whether a handler call for the row is in progress.

@@ -94,7 +94,9 @@ async fn healthy_handlers_get_no_deliveries() {
         let relay = run(&store, "shop", router).await;
         until_finished(&memory).await;
         relay.stop().await;
-        ids.iter().for_each(|id| log.assert_in_order(id, 0..300, keys));
+        for id in ids {
+            log.assert_in_order(id, 0..300, keys);
+        }
         assert_eq!(deliveries.load(SeqCst), 0, "{keys} keys");
     }
 }

@@ -77,7 +77,7 @@ impl<'a> BatchCall<'a, '_> {
         let verdicts = call.verdicts().clone();
         let started = Instant::now();
         let result = self.run(&*self.entry.run, call).await;
-        dispatch.iter().for_each(|dispatch| dispatch.set_committing(false));
+        let dispatch = dispatch.inspect(|dispatch| dispatch.set_committing(false));
         let is_stored = dispatch.is_some_and(|dispatch| dispatch.is_stored());
         if is_stored {
             self.rows.iter().flat_map(|owned| &owned.row.order).for_each(|order| order.add_committed());

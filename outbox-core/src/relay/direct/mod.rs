@@ -368,7 +368,7 @@ impl HeldRow {
                 DirectState::Waiting | DirectState::NotCalled => {}
                 // A crash can repeat a stored delivery. The later events then need theirs, or the handler would end on an old one.
                 DirectState::Succeeded if chain.deliveries.is_none() => {
-                    ended.direct.succeeded.push(id.clone())
+                    ended.direct.succeeded.push(id.clone());
                 }
                 DirectState::Succeeded | DirectState::Running | DirectState::Failed => {
                     ended.direct.leased.push(id.to_string());

@@ -29,7 +29,7 @@ pub(in crate::relay) struct OpenRoute {
 
 /// The pause and circuit breaker state of each handler of a relay, in the order of the router's handlers.
 pub(crate) struct Gates {
-    gates: Vec<Gate>,
+    all: Vec<Gate>,
     pauses: Mutex<BTreeSet<Pause>>,
     /// The handlers whose settings allow direct calls.
     direct: Vec<usize>,
@@ -39,11 +39,11 @@ pub(crate) struct Gates {
 
 impl Gates {
     pub(in crate::relay) fn new(router: &Router, config: &RelayConfig) -> Self {
-        let gates = router.entries().iter().map(|entry| Gate::new(entry, config)).collect();
+        let all = router.entries().iter().map(|entry| Gate::new(entry, config)).collect();
         let direct =
             (0..router.entries().len()).filter(|handler| router.entry(*handler).allows_direct_calls());
         let max_deliveries = config.concurrency.min(config.batch_size.div_ceil(2) as usize);
-        Self { gates, pauses: Mutex::default(), direct: direct.collect(), max_deliveries }
+        Self { all, pauses: Mutex::default(), direct: direct.collect(), max_deliveries }
     }
 
     /// Whether any handler can be called directly, so that the pace of all handlers has to be measured.
@@ -54,7 +54,7 @@ impl Gates {
     /// Returns the handlers that are called directly with the rows of a claim, in ascending order.
     pub(in crate::relay) fn called_directly(&self, do_rows_wait: bool) -> Vec<usize> {
         let is_compared = do_rows_wait && self.measures_pace();
-        let fastest = is_compared.then(|| Pace::fastest(self.gates.iter().map(|gate| &gate.pace))).flatten();
+        let fastest = is_compared.then(|| Pace::fastest(self.all.iter().map(|gate| &gate.pace))).flatten();
         let keeps_up = |gate: &Gate| gate.is_callable() && gate.pace.keeps_up(self.max_deliveries, fastest);
         self.direct.iter().copied().filter(|handler| keeps_up(self.get(*handler))).collect()
     }
@@ -64,14 +64,14 @@ impl Gates {
     pub(crate) fn idle(router: &Router, config: &RelayConfig) -> Self {
         let gates = Self::new(router, config);
         let succeeded_at = circuit_time().checked_sub(crate::tuning::OUTAGE_THRESHOLD);
-        gates.gates.iter().for_each(|gate| gate.state.lock().breaker.succeeded_at = succeeded_at);
+        gates.all.iter().for_each(|gate| gate.state.lock().breaker.succeeded_at = succeeded_at);
         gates
     }
 
     /// Returns the time until the next probe of each open circuit, and whether its rows are claimed before that.
     #[cfg(feature = "testing")]
     pub(crate) fn probes(&self) -> impl Iterator<Item = (std::time::Duration, bool)> {
-        self.gates.iter().filter(|gate| !gate.state.lock().is_paused).filter_map(|gate| {
+        self.all.iter().filter(|gate| !gate.state.lock().is_paused).filter_map(|gate| {
             let wait = gate.state.lock().breaker.circuit.as_ref()?.until_due();
             Some((wait, gate.wants_rows()))
         })
@@ -79,11 +79,11 @@ impl Gates {
 
     /// Whether the postponed rows of any handler should be made due now.
     pub(crate) fn has_early_retry(&self) -> bool {
-        self.gates.iter().any(Gate::has_early_retry)
+        self.all.iter().any(Gate::has_early_retry)
     }
 
     pub(in crate::relay) fn get(&self, handler: usize) -> &Gate {
-        &self.gates[handler]
+        &self.all[handler]
     }
 
     /// Replaces the pauses that operators have set. Returns whether they have changed.
@@ -94,7 +94,7 @@ impl Gates {
         }
         let headers: Arc<[_]> = pauses.iter().filter_map(Pause::header).cloned().collect();
         let is_resumed = current.difference(&pauses).any(|ended| ended.header().is_some());
-        for gate in &self.gates {
+        for gate in &self.all {
             let mut state = gate.state.lock();
             state.is_paused =
                 pauses.contains(&Pause::All) || pauses.contains(&Pause::Handler(gate.id.to_string()));

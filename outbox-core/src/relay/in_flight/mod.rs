@@ -242,7 +242,9 @@ impl InFlight {
                     () = direct.wait(&mut ended) => None,
                 },
             };
-            message.into_iter().for_each(|message| self.receive(message, &mut ended));
+            if let Some(message) = message {
+                self.receive(message, &mut ended);
+            }
             self.end_all(ended);
             if had_calls && !self.has_unmarked_calls() {
                 return self.marks.pop_front();

@@ -86,7 +86,7 @@ async fn run_seeds(database: &TestDatabase, kind: Kind) -> u32 {
         let violations =
             round(database, kind, first..all.end.min(first + kind.seeds_of_a_round()), &calls).await;
         assert!(violations.is_empty(), "{}", violations.join("\n"));
-        direct_calls += calls.direct_calls.load(SeqCst);
+        direct_calls += calls.direct.load(SeqCst);
         for table in ["effects", "orders", "outbox", "outbox_deliveries"] {
             database.db.execute_unprepared(&format!("DELETE FROM {table}")).await.unwrap();
         }
@@ -179,7 +179,7 @@ async fn behave(event: &NoteTaken, tx: &Tx, calls: &Calls) -> Fine {
 async fn random_batch(batch: Batch<OrderNumbered>, tx: Tx, State(calls): State<Arc<Calls>>) -> Fine {
     let (event, message) = &batch[0];
     // A delivery goes on with the tokens of its event.
-    calls.direct_calls.fetch_add(u32::from(message.fencing_token() == 1), SeqCst);
+    calls.direct.fetch_add(u32::from(message.fencing_token() == 1), SeqCst);
     calls.call(event.number, &tx).await
 }
 

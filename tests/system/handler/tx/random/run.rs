@@ -48,7 +48,7 @@ pub(super) struct Writes {
 pub(super) struct Calls {
     pub(super) backend: Backend,
     count: AtomicU32,
-    pub(super) direct_calls: AtomicU32,
+    pub(super) direct: AtomicU32,
     /// The seeds whose program has begun.
     begun: Mutex<BTreeSet<u32>>,
     /// The calls that have returned `Ok`, with their seeds.
@@ -60,7 +60,7 @@ impl Calls {
         Self {
             backend,
             count: 0.into(),
-            direct_calls: 0.into(),
+            direct: 0.into(),
             begun: Mutex::default(),
             succeeded: Mutex::default(),
         }
