@@ -65,7 +65,7 @@ pub(super) struct RowTask {
     pub(super) delivery_of: Option<String>,
     /// The ids of the handlers that get a delivery when the row is marked.
     pub(super) hand_over: Vec<String>,
-    /// Those of them that are called directly first, as indexes into the router.
+    /// The handlers among them that are called directly first, as indexes into the router.
     pub(super) direct_handlers: Vec<usize>,
     /// Set if this isn't a stored row, but a direct call. `claimed` is then its event.
     pub(super) direct: Option<Direct>,

@@ -122,7 +122,7 @@ impl<'a> ProgressWrite<'a> {
         Ok(if marked == self.count() as u64 { Ok(()) } else { Err(ProgressRejected(None)) })
     }
 
-    /// Marks the handler as done for those of the rows that have the lease, and returns their number.
+    /// Marks the handler as done for each row that still has the lease, and returns the number of these rows.
     async fn finish(&self, tx: &GuardedTransaction, rows: &[RowId]) -> Result<u64, DbErr> {
         let Some(first) = rows.first() else { return Ok(0) };
         let update = self.statement_on(Table::of(*first), self.dialect.finish_handler, &self.params_of(rows));

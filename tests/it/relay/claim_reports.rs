@@ -1,4 +1,4 @@
-//! The claims that a relay leaves out because of a claim's report, and those that it still has to send.
+//! The claims that a relay leaves out because of a claim's report, and the claims that it still has to send.
 
 use super::builds::{Behaviour, Log, relay, run, steps};
 use outbox_core::{Envelope, RelayConfig, testing::MemoryStore};

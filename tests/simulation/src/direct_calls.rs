@@ -1,4 +1,4 @@
-//! Written scenarios for direct calls. They need a trouble within milliseconds of the moment at which a call lets its row go, which
+//! Written scenarios for direct calls. They need a disturbance within milliseconds of the moment at which a call lets its row go, which
 //! few seeds have.
 
 use crate::{
@@ -81,15 +81,15 @@ fn calls(report: &Report, handler: Handler) -> Vec<(Duration, usize)> {
     calls.flatten().collect()
 }
 
-/// Saves three events, of which the first gets a slow call, for each kind of handler. A trouble at 0 ms comes before the save.
-fn with_slow_calls(trouble: &(u64, Step)) -> Vec<Report> {
+/// Saves three events, of which the first gets a slow call, for each kind of handler. A disturbance at 0 ms comes before the save.
+fn with_slow_calls(disturbance: &(u64, Step)) -> Vec<Report> {
     let mut reports = Vec::new();
     for (guard, mode) in
         [None, Some(Guard::Tx)].into_iter().flat_map(|guard| [(guard, None), (guard, Some(Mode::Batch(2)))])
     {
         for millis in [100, 803, 7_000] {
             let mut steps = vec![(1_000, slow(Handler::Mail, millis)), (0, save(3))];
-            steps.insert(if trouble.0 == 0 { 1 } else { 2 }, trouble.clone());
+            steps.insert(if disturbance.0 == 0 { 1 } else { 2 }, disturbance.clone());
             reports.push(assert_promises(guard, mode, steps));
         }
     }
@@ -98,7 +98,7 @@ fn with_slow_calls(trouble: &(u64, Step)) -> Vec<Report> {
 
 #[test]
 fn a_slow_call_keeps_the_promises_through_kills_and_faults() {
-    let troubles = [
+    let disturbances = [
         (500, CRASH),
         (900, CRASH),
         (900, Step::Stop(0)),
@@ -107,14 +107,14 @@ fn a_slow_call_keeps_the_promises_through_kills_and_faults() {
         (700, store(StoreCall::Commit, Fault::LosesAnswer)),
         (0, store(StoreCall::Commit, Fault::ArrivesLate(Duration::from_secs(2)))),
     ];
-    for trouble in &troubles {
-        with_slow_calls(trouble);
+    for disturbance in &disturbances {
+        with_slow_calls(disturbance);
     }
 }
 
 #[test]
 fn a_slow_call_is_neither_cancelled_nor_repeated() {
-    let troubles = [
+    let disturbances = [
         (0, slow(Handler::Sms, 300)),
         (0, store(StoreCall::Commit, Fault::AnswersLate(Duration::from_secs(2)))),
         (700, store(StoreCall::Mark, Fault::Fails)),
@@ -122,7 +122,7 @@ fn a_slow_call_is_neither_cancelled_nor_repeated() {
         (700, store(StoreCall::QueueKeys, Fault::Hangs(Duration::from_secs(2)))),
         (900, Step::Deploy(Program::Shop, 0, Rollout::Beside)),
     ];
-    for report in troubles.iter().flat_map(with_slow_calls) {
+    for report in disturbances.iter().flat_map(with_slow_calls) {
         assert_eq!(
             [Handler::Mail, Handler::Sms].map(|handler| calls(&report, handler).len()),
             [4, 4],

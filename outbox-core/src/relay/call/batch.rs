@@ -111,7 +111,7 @@ impl<'a> BatchCall<'a, '_> {
         let may_dispatch = self.entry.has_transaction
             && self.rows.iter().all(completes_row)
             && are_next_to_mark(self.rows)
-            && !self.gate.pace.has_failed_batch();
+            && !self.gate.has_failed_batch();
         let dispatch = may_dispatch.then(Dispatch::default)?;
         self.rows.iter().for_each(|owned| owned.row.results().dispatch = Some(dispatch.clone()));
         Some(dispatch)
@@ -158,7 +158,6 @@ impl<'a> BatchCall<'a, '_> {
 
     /// Keeps the events out of further batches.
     fn remember_failure(&self) {
-        self.gate.pace.record_failed_batch();
         self.gate
             .record_failed_batch(self.rows.iter().map(|owned| owned.row.task.claimed.envelope.message_id));
     }

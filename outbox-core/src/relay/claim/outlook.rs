@@ -13,7 +13,7 @@ pub(super) struct Outlook {
     has_unordered_rows: bool,
     /// Whether the last unordered claim has found rows. The report can miss further ones, because it has the ordered cursor.
     pub(super) has_unordered_backlog: bool,
-    /// Whether the last claim had half a batch or more. So many rows share the requests that a report would save.
+    /// Whether the last claim had half a batch or more. Its rows share the separate requests, so a report would save little.
     pub(super) was_large: bool,
 }
 
@@ -32,7 +32,7 @@ impl Outlook {
         self.ordered.map(|(_, has_rows)| has_rows)
     }
 
-    /// Whether rows may be waiting behind those that were just marked. Later rows wake the relay of their own process. If that is
+    /// Whether rows may be waiting behind the rows that were just marked. Later rows wake the relay of their own process. If that is
     /// another relay, it finds their key claimed, and polls again after `poll_min`. So an older report isn't trusted.
     pub(super) fn may_have_followers(&self, has_other_relays: bool, poll_min: Duration) -> bool {
         self.ordered.is_none_or(|(at, has_rows)| has_rows || (has_other_relays && at.elapsed() >= poll_min))

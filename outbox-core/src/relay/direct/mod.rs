@@ -193,7 +193,8 @@ impl DirectCalls {
             }
         }
         let goes_at = now() + MAX_DIRECT_WAIT;
-        let held = run.row(number);
+        let index = index_of(&run.rows, number);
+        let held = &mut run.rows[index];
         held.goes_at.get_or_init(|| goes_at);
         held.ended = Some(row);
         if !held.may_go() {
@@ -276,7 +277,7 @@ impl DirectCalls {
         }
     }
 
-    /// Ends all calls after their tasks were aborted, including those that block their threads.
+    /// Ends all calls after their tasks were aborted, including the calls that block their threads.
     pub(super) fn interrupt(&mut self, ended: &mut Vec<EndedRow>) {
         self.leased.interrupt(ended);
         for id in Vec::from_iter(self.runs.keys().copied()) {
@@ -304,13 +305,6 @@ impl DirectCalls {
 
 fn index_of(rows: &VecDeque<HeldRow>, number: u64) -> usize {
     rows.partition_point(|held| held.number < number)
-}
-
-impl HeldRun {
-    fn row(&mut self, number: u64) -> &mut HeldRow {
-        let index = index_of(&self.rows, number);
-        &mut self.rows[index]
-    }
 }
 
 impl Chain {
@@ -355,7 +349,7 @@ impl HeldRow {
         let mut ended = self.ended?;
         for call in self.calls {
             let handler = call.task.handlers[0];
-            let (chain, id) = (chains.get_mut(&handler)?, &shared.router.entry(handler).id);
+            let (chain, id) = (chains.entry(handler).or_default(), &shared.router.entry(handler).id);
             let state = call.results().let_go();
             if matches!(state, DirectState::Waiting | DirectState::Running) {
                 shared.gates.get(handler).pace.record_slow_call(id);

@@ -32,7 +32,8 @@ use crate::{
     row::{ClaimedRow, Failure},
     store::HeaderFilter,
     tuning::{
-        GATE_TIMEOUT, MAX_DESTINATION_BACKOFF, MAX_TRACKED_ENTRIES, ROWS_PER_PROBE, TENANT_SLOT_DIVISOR,
+        GATE_TIMEOUT, MAX_DESTINATION_BACKOFF, MAX_TRACKED_ENTRIES, MIN_SLOW_TIME, ROWS_PER_PROBE,
+        TENANT_SLOT_DIVISOR,
     },
 };
 use breaker::{Breaker, EndedCall, was_postponed};
@@ -44,7 +45,10 @@ use retries::EarlyRetries;
 use search::ProbeSearch;
 use std::{collections::BTreeSet, sync::Arc};
 use tenants::{TenantSlot, Tenants};
-use tokio::{sync::Notify, time::timeout};
+use tokio::{
+    sync::Notify,
+    time::{Instant, timeout},
+};
 use waits::Wait;
 
 /// Identifies what a postponed row waits for: a handler that is paused or down, optionally narrowed to one tenant or to
@@ -125,6 +129,7 @@ struct GateState {
     retries: EarlyRetries,
     /// The messages of failed batches. They are called individually, even after a later claim or a hand-over.
     failed_messages: BTreeSet<MessageId>,
+    batch_failed_at: Option<Instant>,
     /// The number of rows that were postponed without a call since the last rate-limited claim for the handler.
     rejected_rows: usize,
     /// The error of the last call, if its destination or tenant is unavailable and no call has succeeded recently. The
@@ -143,6 +148,7 @@ impl Gate {
             tenants: Tenants::new(share, entry.publication.is_some()),
             retries: EarlyRetries::default(),
             failed_messages: BTreeSet::new(),
+            batch_failed_at: None,
             rejected_rows: 0,
             destination_error: None,
         };
@@ -352,12 +358,18 @@ impl Gate {
 
     /// Records the messages of a failed batch, so that they aren't batched again.
     pub(super) fn record_failed_batch(&self, messages: impl Iterator<Item = MessageId>) {
-        let failed_messages = &mut self.state.lock().failed_messages;
+        let GateState { failed_messages, batch_failed_at, .. } = &mut *self.state.lock();
+        *batch_failed_at = Some(Instant::now());
         failed_messages.extend(messages);
         // Generated ids begin with their time, so the first is the oldest.
         while failed_messages.len() > MAX_TRACKED_ENTRIES {
             failed_messages.pop_first();
         }
+    }
+
+    /// Whether a batch has failed recently. Its transaction may lack the privilege to mark rows.
+    pub(super) fn has_failed_batch(&self) -> bool {
+        self.state.lock().batch_failed_at.is_some_and(|at| at.elapsed() < MIN_SLOW_TIME)
     }
 
     pub(super) fn was_in_failed_batch(&self, message: MessageId) -> bool {

@@ -29,7 +29,6 @@ struct Measures {
     busy: f64,
     ended: f64,
     slow_at: Option<Instant>,
-    batch_failed_at: Option<Instant>,
 }
 
 /// A guard that counts the rows of a call until it is dropped.
@@ -98,15 +97,6 @@ impl Pace {
                 "a call is slow or couldn't begin in time, so the handler gets deliveries until it is fast again"
             );
         }
-    }
-
-    pub(in crate::relay) fn record_failed_batch(&self) {
-        self.0.lock().batch_failed_at = Some(now());
-    }
-
-    /// Whether a batch has failed recently. Its transaction may lack the privilege to mark rows.
-    pub(in crate::relay) fn has_failed_batch(&self) -> bool {
-        self.0.lock().batch_failed_at.is_some_and(|at| now() - at < MIN_SLOW_TIME)
     }
 }
 

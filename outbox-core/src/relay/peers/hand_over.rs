@@ -3,7 +3,7 @@
 //! A *delivery* is a copy of an event that waits for one handler, in a second table. A *hand-over* writes it, and counts
 //! as that handler's success for the event's own row. It has these steps:
 //!
-//! 1. `plan` lists the handlers that are handed events: independent ones, and those that this relay lacks.
+//! 1. `plan` lists the handlers that are handed events: independent handlers, and handlers that this relay lacks.
 //! 2. After a claim, [`HandOvers::read`] finds the handlers that are *behind*: they still have an open delivery with the
 //!    ordering key of a claimed row. A call would overtake that delivery, so they get another one. So does a handler whose catch-up
 //!    may still queue older events of the key.
@@ -49,13 +49,14 @@ pub(in crate::relay) struct HandOvers<'a> {
 #[derive(Default)]
 pub(in crate::relay) struct Chosen {
     pub(in crate::relay) ids: Vec<String>,
-    /// Those of them that are called directly first, as indexes into the router.
+    /// The handlers among them that are called directly first, as indexes into the router.
     pub(in crate::relay) direct: Vec<usize>,
 }
 
 impl<'a> HandOvers<'a> {
     /// Queries which handlers are behind for these rows. Earlier rows were marked before the claim, so their deliveries
-    /// are visible. The claim has found out already for the handlers `reported`, with the result `open_keys`. Returns `None` if the store fails.
+    /// are visible. The claim's report has already returned the `open_keys` of the handlers in `reported`.
+    /// Returns `None` if the store fails.
     pub(in crate::relay) async fn read(
         shared: &'a RelayShared,
         plan: &'a Plan,

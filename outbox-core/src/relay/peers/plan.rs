@@ -37,7 +37,7 @@ pub(crate) struct Plan {
     catch_ups: Vec<Job>,
     /// The ids of the handlers that have a queue.
     pub(in crate::relay) queues: BTreeSet<String>,
-    /// Those of them that this relay calls unless they are behind, so that claims report their open deliveries.
+    /// The handlers with a queue that this relay calls unless they are behind, so that claims report their open deliveries.
     pub(in crate::relay) reported: Vec<String>,
     pub(in crate::relay) has_other_relays: bool,
     /// The ids of the handlers that need a queue, because they are `independent` or are missing from its router.
