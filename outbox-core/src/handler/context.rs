@@ -60,8 +60,8 @@ pub(crate) struct ActiveLease {
 }
 
 impl ActiveLease {
-    /// Whether the lease can have moved to a delivery by the time that a statement reaches the database.
-    pub(super) fn may_move(&self) -> bool {
+    /// Whether the row of a direct call is about to stop waiting for it, or has stopped.
+    pub(super) fn goes_soon(&self) -> bool {
         self.goes_at
             .as_ref()
             .and_then(|at| at.get())

@@ -86,10 +86,11 @@ impl Call {
         let row = self.context.row().id;
         let token = self.context.lease().token;
         let others = self.messages()[1..].iter().map(|message| message.row().id).collect();
-        let may_move = self.messages().iter().any(|message| message.lease().may_move());
-        let moved = self.messages().iter().filter(|_| may_move).map(MessageContext::message_id).collect();
+        let goes_soon = self.messages().iter().any(|message| message.lease().goes_soon());
         let dispatch =
-            self.dispatch.clone().filter(|_| !may_move).inspect(|dispatch| dispatch.set_committing(true));
+            self.dispatch.clone().filter(|_| !goes_soon).inspect(|dispatch| dispatch.set_committing(true));
+        let may_move = self.context.lease().goes_at.is_some() && dispatch.is_none();
+        let moved = self.messages().iter().filter(|_| may_move).map(MessageContext::message_id).collect();
         HandledRow { row, others, token, handler: self.handler.clone(), dispatch, moved }
     }
 

@@ -54,8 +54,8 @@ pub struct HandledRow {
     /// `None`, the transaction records only that this handler has succeeded.
     #[doc(hidden)]
     pub dispatch: Option<Dispatch>,
-    /// The messages of all rows, if the call is so slow that the relay may have handed some over. The transaction then records the
-    /// success in each event that still has `token`, and afterwards in the handler's deliveries that have it. Otherwise it is empty.
+    /// The messages of all rows, if the relay can hand them over at any time. The transaction then records the success in each
+    /// event that still has `token`, and for the other rows in the handler's deliveries that have it. Otherwise it is empty.
     #[doc(hidden)]
     pub moved: Vec<MessageId>,
 }

@@ -100,7 +100,7 @@ async fn migrations(cx: &SqlDoctorContext<'_>) -> CheckResult {
         "migration-missing",
         format!("migrations not recorded as applied: {}", missing.join(", ")),
         "the tables are outdated",
-        format!("run your Migrator, or `{}`", cx.store.command("migrate up")),
+        format!("run `{}`, or `migrate` in your service", cx.store.command("migrate up")),
     )])
 }
 

@@ -134,16 +134,12 @@ impl CallTransaction {
             plain.release(&self.witness).await?;
         }
         let progress = ProgressWrite::new(&self.pool, handled)?;
-        let stored = progress.store(tx, &self.witness).await?;
+        let is_stored = progress.store(tx, &self.witness).await?;
         let Some(PermittedTransaction { tx, permit }) = self.begun.take() else { return Ok(()) };
-        if let Err(refusal) = stored {
-            if self.witness.is_in_doubt() {
-                // The error may have come before the session was restored.
-                tx.guarded().retire();
-            }
+        if !is_stored {
             // The reason matters more than the error of a failing rollback.
             drop(tx.rollback().await);
-            return progress.explain(refusal).await;
+            return progress.explain().await;
         }
         let commit = async move {
             let _permit = permit;

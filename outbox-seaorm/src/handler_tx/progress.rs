@@ -5,7 +5,7 @@ use crate::{
     handler_pool::HandlerPool,
     save::{OutboxTransaction, transaction::Witness},
     sql::{
-        Dialect, fails_count,
+        Dialect,
         handler::{BEFORE_END_CALL, CREATE_GUARD, END_CALL, RELEASE_GUARD},
         has_no_savepoint,
         lists::one_of,
@@ -31,10 +31,6 @@ const LEASE_LOST: &str = "the relay lost the lease of the row, so the handler's 
 const MOVED: &str = "SELECT{deliveries_by_message d} d.id FROM {deliveries} AS d
      WHERE d.message_id IN (:messages) AND d.lease_token = :token AND {until_colon d.event_type} = :queue";
 
-/// The failure to mark a handler as done because the UPDATE didn't match every outbox row that the handler was called
-/// for. Holds the database's error, if there was one.
-pub(super) struct ProgressRejected(Option<DbErr>);
-
 /// The write that marks a handler as done for the rows of a successful call.
 pub(super) struct ProgressWrite<'a> {
     pool: &'a HandlerPool,
@@ -48,12 +44,8 @@ impl<'a> ProgressWrite<'a> {
     }
 
     /// Checks that the handler hasn't ended the transaction, undoes the handler's settings, and marks the handler as
-    /// done.
-    pub(super) async fn store(
-        &self,
-        tx: &OutboxTransaction,
-        witness: &Witness,
-    ) -> Result<Result<(), ProgressRejected>, DbErr> {
+    /// done. Returns whether that has matched each row of the call.
+    pub(super) async fn store(&self, tx: &OutboxTransaction, witness: &Witness) -> Result<bool, DbErr> {
         tx.check_end()?;
         let tx = tx.guarded();
         let mut statements = vec![RELEASE_GUARD.to_owned()];
@@ -70,62 +62,50 @@ impl<'a> ProgressWrite<'a> {
                 self.pool.functions.invalidate_if_missing(error);
             });
             if ended?.rows_affected() == 1 {
-                return Ok(Ok(()));
+                return Ok(true);
             }
             // The guard is released.
             statements.clear();
         }
         statements.extend(witness.restore(self.dialect.backend));
-        if !self.handled.moved.is_empty() {
-            if !statements.is_empty() {
-                tx.execute_unprepared(&statements.join("; "))
-                    .await
-                    .inspect_err(|error| record_if_ended(witness, error))?;
-            }
-            return Box::pin(self.store_in_both_tables(tx)).await;
-        }
-        // Round trips to SQLite cost nothing, so there the statement is prepared.
-        let shares_request = self.dialect.backend != DbBackend::Sqlite;
-        statements.extend(shares_request.then(|| self.as_text()));
-        let mut marked = match tx.execute_unprepared(&statements.join("; ")).await {
-            Ok(marked) => marked,
-            Err(error) if fails_count(&error) => return Ok(Err(ProgressRejected(Some(error)))),
-            Err(error) => {
-                record_if_ended(witness, &error);
-                return Err(error);
-            }
-        };
+
+        // Round trips to SQLite cost nothing, so there the UPDATE is prepared. The deletion of a marker would add to its count.
+        let shares_request = self.dialect.backend != DbBackend::Sqlite && !witness.is_marked();
+        let update = self.statement(self.change(), &self.params());
+        statements.extend(shares_request.then(|| update.to_string()));
+        let result = tx.execute_unprepared(&statements.join("; ")).await;
+        let mut marked = result.inspect_err(|error| record_if_ended(witness, error))?.rows_affected();
         if !shares_request {
-            marked = tx.execute_raw(self.statement(self.change(), &self.params())).await?;
+            marked = self.execute(tx, update).await?;
         }
-        let is_stored = self.dialect.counted.is_some() || marked.rows_affected() == self.count() as u64;
-        Ok(if is_stored { Ok(()) } else { Err(ProgressRejected(None)) })
+        if marked < self.count() as u64 && !self.handled.moved.is_empty() {
+            marked += Box::pin(self.store_in_deliveries(tx)).await?;
+        }
+        Ok(marked == self.count() as u64)
     }
 
-    /// Marks the handler as done for rows that the relay may have handed over during the call. The first UPDATE waits for a
-    /// hand-over that is being written, and keeps later ones waiting. So the query finds the deliveries of all other rows.
-    async fn store_in_both_tables(
-        &self,
-        tx: &GuardedTransaction,
-    ) -> Result<Result<(), ProgressRejected>, DbErr> {
-        let mut marked = self.finish(tx, &self.rows()).await?;
-        if marked < self.count() as u64 {
-            let HandledRow { moved, token, handler, .. } = self.handled;
-            let params = Params::default()
-                .with("messages", one_of(moved.iter().map(|id| id.as_uuid())))
-                .with("queue", queue_name(handler, ""))
-                .with("token", token.0);
-            let found = tx.query_all_raw(self.statement(MOVED, &params)).await?;
-            let ids = found.iter().map(|row| Ok(Table::Deliveries.id(RowId(row.try_get("", "id")?))));
-            marked += self.finish(tx, &ids.collect::<Result<Vec<_>, DbErr>>()?).await?;
+    /// Marks the handler as done for the rows that the relay has handed over during the call, and returns their number.
+    ///
+    /// The UPDATE of the events has waited for a hand-over that was being written, and keeps later hand-overs waiting. So the query
+    /// finds the deliveries of all other rows.
+    async fn store_in_deliveries(&self, tx: &GuardedTransaction) -> Result<u64, DbErr> {
+        let HandledRow { moved, token, handler, .. } = self.handled;
+        let params = Params::default()
+            .with("messages", one_of(moved.iter().map(|id| id.as_uuid())))
+            .with("queue", queue_name(handler, ""))
+            .with("token", token.0);
+        let found = tx.query_all_raw(self.statement(MOVED, &params)).await?;
+        let ids = found.iter().map(|row| Ok(Table::Deliveries.id(RowId(row.try_get("", "id")?))));
+        let ids = ids.collect::<Result<Vec<_>, DbErr>>()?;
+        if ids.is_empty() {
+            return Ok(0);
         }
-        Ok(if marked == self.count() as u64 { Ok(()) } else { Err(ProgressRejected(None)) })
+        let params = self.params_of(&ids);
+        self.execute(tx, self.statement_on(Table::Deliveries, self.dialect.finish_handler, &params)).await
     }
 
-    /// Marks the handler as done for each row that still has the lease, and returns the number of these rows.
-    async fn finish(&self, tx: &GuardedTransaction, rows: &[RowId]) -> Result<u64, DbErr> {
-        let Some(first) = rows.first() else { return Ok(0) };
-        let update = self.statement_on(Table::of(*first), self.dialect.finish_handler, &self.params_of(rows));
+    /// Sends an UPDATE in a request of its own, and returns the number of its rows.
+    async fn execute(&self, tx: &GuardedTransaction, update: Statement) -> Result<u64, DbErr> {
         let updated = if self.dialect.backend == DbBackend::Sqlite {
             tx.execute_raw(update).await?
         } else {
@@ -140,19 +120,11 @@ impl<'a> ProgressWrite<'a> {
         if self.handled.dispatch.is_some() { DISPATCHED } else { self.dialect.finish_handler }
     }
 
-    /// Returns the SQL that marks the handler as done, with its values inlined.
-    fn as_text(&self) -> String {
-        let change = Param::Each(self.change(), vec![self.params()]);
-        let params = Params::default().with("change", change).with("count", self.count() as u64);
-        self.statement(self.dialect.counted.unwrap_or(":change"), &params).to_string()
-    }
-
     /// Returns the SQL call of the stored function that restores the session's settings and marks the handler as done.
-    /// Returns `None` if the function is unavailable, the row is to be marked as dispatched, or may have moved, or
+    /// Returns `None` if the function is unavailable, the row is to be marked as dispatched, or
     /// if there are several rows. A batch doesn't need the function, because its statement is planned only once.
     fn as_call(&self) -> Option<String> {
-        let is_single = self.count() == 1 && self.handled.dispatch.is_none() && self.handled.moved.is_empty();
-        if !is_single {
+        if self.count() > 1 || self.handled.dispatch.is_some() {
             return None;
         }
         let schema = self.pool.functions.schema()?;
@@ -161,10 +133,7 @@ impl<'a> ProgressWrite<'a> {
 
     /// Determines why the handler couldn't be marked as done. Returns `Ok` if an earlier commit, whose response was
     /// lost, has already done so. That happens when a layer repeats a call, or the relay repeats it after a batch.
-    pub(super) async fn explain(
-        &self,
-        ProgressRejected(error): ProgressRejected,
-    ) -> Result<(), HandlerError> {
+    pub(super) async fn explain(&self) -> Result<(), HandlerError> {
         let HandledRow { row, handler, .. } = self.handled;
         let leased =
             self.pool.db.query_all_raw(self.statement(self.dialect.own_progress, &self.params())).await?;
@@ -172,24 +141,15 @@ impl<'a> ProgressWrite<'a> {
         for own in &leased {
             done += usize::from(progress(own, Table::of(*row).id(*row))?.contains_key(&**handler));
         }
-        match error {
-            _ if done == self.count() => Ok(()),
-            // A trigger has failed with the same code.
-            Some(error) if done == 0 && leased.len() == self.count() => Err(error.into()),
-            _ => Err(HandlerError::lease_lost(LEASE_LOST)),
-        }
+        if done == self.count() { Ok(()) } else { Err(HandlerError::lease_lost(LEASE_LOST)) }
     }
 
     fn count(&self) -> usize {
         self.handled.others.len() + 1
     }
 
-    fn rows(&self) -> Vec<RowId> {
-        [self.handled.row].into_iter().chain(self.handled.others.iter().copied()).collect()
-    }
-
     fn params(&self) -> Params {
-        self.params_of(&self.rows())
+        self.params_of(&[&[self.handled.row], &self.handled.others[..]].concat())
     }
 
     fn params_of(&self, rows: &[RowId]) -> Params {

@@ -118,11 +118,6 @@ pub(crate) fn fails_check(error: &DbErr) -> bool {
     matches!(driver::code(error), Some(Code::MySql(4025)))
 }
 
-/// Whether the error may come from the row count assertion in [`Dialect::counted`](super::Dialect::counted).
-pub(crate) fn fails_count(error: &DbErr) -> bool {
-    is_out_of_range(error)
-}
-
 /// Whether the result of an expression is too large for its type on MySQL.
 pub(crate) fn is_out_of_range(error: &DbErr) -> bool {
     matches!(driver::code(error), Some(Code::MySql(1690)))

@@ -30,11 +30,10 @@ mod without_lateral;
 
 use error_codes::is_in_transaction;
 pub(crate) use error_codes::{
-    Fault, RejectedText, explain_temporary_file, fails_check, fails_count, fault, has_no_savepoint,
-    has_stale_plan, is_invalid_on_sqlite, is_lock_conflict, is_out_of_range, is_read_only, is_stored_already,
-    is_unconfirmed, is_unknown_session, is_unknown_variable, lacks_named_locks, lacks_temporary_file,
-    may_undo_transaction, refuses_lock, rejected_text, rejects_null, rejects_values, unconfirmed,
-    undoes_transaction,
+    Fault, RejectedText, explain_temporary_file, fails_check, fault, has_no_savepoint, has_stale_plan,
+    is_invalid_on_sqlite, is_lock_conflict, is_out_of_range, is_read_only, is_stored_already, is_unconfirmed,
+    is_unknown_session, is_unknown_variable, lacks_named_locks, lacks_temporary_file, may_undo_transaction,
+    refuses_lock, rejected_text, rejects_null, rejects_values, unconfirmed, undoes_transaction,
 };
 pub(crate) use mysql::with_variable;
 pub(crate) use postgres::count_in_one_request;
@@ -132,9 +131,6 @@ pub(crate) struct Dialect {
     /// Adds a handler to a row's list of finished handlers, unless the handler is listed already or the lease token has
     /// changed.
     pub(crate) finish_handler: &'static str,
-    /// Runs the UPDATE in the placeholder `:change`, and [fails](fails_count) unless it matches `:count` rows. Set for
-    /// backends on which other statements in the same round trip add to the affected row count.
-    pub(crate) counted: Option<&'static str>,
     /// Selects which handlers have finished, for the rows whose lease token still matches.
     pub(crate) own_progress: &'static str,
     /// Records messages in the inbox and returns the new ones. On MySQL it records one message, and fails if that isn't

@@ -96,7 +96,6 @@ pub(super) const DIALECT: Dialect = Dialect {
            SET handler_progress = JSON_MERGE_PATCH(COALESCE(handler_progress, '{}'), CONVERT(:done USING utf8mb4))
          WHERE id {ids} AND lease_token = :token
            AND JSON_EXTRACT(COALESCE(handler_progress, '{}'), CONCAT('$.\"', CONVERT(:handler USING utf8mb4), '\"')) IS NULL",
-    counted: Some(":change; SET @outbox_rows = ~0 + (ROW_COUNT() <> :count)"),
     own_progress: "SELECT handler_progress FROM {outbox} WHERE id {ids} AND lease_token = :token",
     record: "INSERT INTO {inbox} (consumer, message_id) VALUES :rows",
     // A plain DELETE would wait for the first new record after the old ones.

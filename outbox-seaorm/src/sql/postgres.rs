@@ -189,7 +189,6 @@ pub(super) const DIALECT: Dialect = Dialect {
     finish_handler: "UPDATE {outbox}
            SET handler_progress = CAST(COALESCE(CAST(handler_progress AS jsonb), '{}') || :done AS json)
          WHERE id = ANY(:id_array) AND lease_token = :token AND handler_progress -> :handler IS NULL",
-    counted: None,
     own_progress: "SELECT CAST(handler_progress AS text) AS handler_progress FROM {outbox} WHERE id {ids} AND lease_token = :token",
     record: "INSERT INTO {inbox} (consumer, message_id) VALUES :rows
         ON CONFLICT (consumer, message_id) DO NOTHING

@@ -60,7 +60,6 @@ pub(super) const DIALECT: Dialect = Dialect {
     finish_handler: "UPDATE {outbox}
            SET handler_progress = json_patch(COALESCE(handler_progress, '{}'), :done)
          WHERE id {ids} AND lease_token = :token AND json_extract(handler_progress, '$.\"' || :handler || '\"') IS NULL",
-    counted: None,
     own_progress: "SELECT handler_progress FROM {outbox} WHERE id {ids} AND lease_token = :token",
     record: "INSERT INTO {inbox} (consumer, message_id) VALUES :rows
         ON CONFLICT (consumer, message_id) DO NOTHING

@@ -134,6 +134,10 @@ impl Witness {
         self.postgres.get().copied()
     }
 
+    pub(crate) fn is_marked(&self) -> bool {
+        self.marked().is_some()
+    }
+
     fn marked(&self) -> Option<&MySqlSession> {
         self.mysql.get().filter(|session| session.is_marked.load(SeqCst))
     }

@@ -69,7 +69,8 @@ pub(in crate::store) async fn claim(
             log!(
                 info,
                 %error,
-                "light traffic needs more requests, because the function `outbox_claim_report` of table format 6 can't be called"
+                "light traffic needs more requests, because the function `outbox_claim_report` of table format 6 can't be called; \
+                 migrate the tables, and restart the relay"
             );
             store.claims().lacks_report.store(true, Relaxed);
             return Box::pin(claim(store, request, recovery, window)).await;

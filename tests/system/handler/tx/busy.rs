@@ -148,7 +148,6 @@ async fn all_connections_return_to_the_pool(database: &TestDatabase) {
     assert_eq!(effects.count().await, 110);
 }
 
-/// The deferred check fails with the code of the relay's own one.
 #[outbox_tests::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs PostgreSQL"]
 async fn an_error_of_the_commit_is_no_lost_lease() {

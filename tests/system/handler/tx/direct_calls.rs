@@ -21,6 +21,7 @@ for_each_database! {
     a_batch_that_has_committed_by_itself_is_not_repeated,
     a_batch_is_rolled_back_if_one_of_its_rows_has_lost_its_lease,
     a_call_that_was_let_go_commits_to_its_deliveries,
+    a_call_whose_row_goes_during_a_deferred_check_commits on [postgres],
 }
 
 for_each_server!(
@@ -162,9 +163,18 @@ async fn a_batch_whose_commit_has_no_answer_counts_once(database: &TestDatabase)
     }
 }
 
+/// Where a call waits until its rows have gone.
+#[derive(Clone, Copy, PartialEq)]
+enum Waits {
+    BeforeItsTransaction,
+    InItsTransaction,
+    /// In a deferred trigger on the table `booked`, which the test has created.
+    AfterItsEnd,
+}
+
 /// Runs a handler of single events or of batches, whose first call ends only when its rows have gone. Returns how many events
 /// the handler was called with.
-async fn let_go(database: &TestDatabase, batch_size: Option<usize>, begins_first: bool) -> u32 {
+async fn let_go(database: &TestDatabase, batch_size: Option<usize>, waits: Waits) -> u32 {
     for sql in [
         "CREATE TABLE IF NOT EXISTS booked (number INT, token INT)",
         "DELETE FROM booked",
@@ -179,15 +189,17 @@ async fn let_go(database: &TestDatabase, batch_size: Option<usize>, begins_first
         let (called, db) = (counted.clone(), db.clone());
         async move {
             called.fetch_add(u32::try_from(orders.len()).unwrap(), SeqCst);
-            if begins_first {
+            if waits == Waits::InItsTransaction {
                 tx.begin().await?.execute_unprepared("SELECT * FROM outbox_deliveries").await?;
             }
             let claimed = Statement::from_string(
                 db.get_database_backend(),
                 "SELECT id FROM outbox WHERE status = 'claimed'",
             );
-            until("the rows have gone", async || db.query_one_raw(claimed.clone()).await.unwrap().is_none())
-                .await;
+            let may_end = async || {
+                waits == Waits::AfterItsEnd || db.query_one_raw(claimed.clone()).await.unwrap().is_none()
+            };
+            until("the rows have gone", may_end).await;
             for order in orders {
                 tx.begin()
                     .await?
@@ -197,7 +209,12 @@ async fn let_go(database: &TestDatabase, batch_size: Option<usize>, begins_first
             Ok::<_, HandlerError>(())
         }
     };
-    let router = Router::builder().state(HandlerPool::new(database.db.clone()));
+    let mut router = Router::builder().state(HandlerPool::new(database.db.clone()));
+    if waits == Waits::AfterItsEnd {
+        // Otherwise the commit of a batch would be the mark, for which the rows wait.
+        router =
+            router.on("mail.send", async |_: OrderPlaced| Ok::<_, HandlerError>(())).independent("mail.*");
+    }
     let router = match batch_size {
         Some(size) => router.on_batch("ledger.book", size, move |batch: Batch<OrderPlaced>, tx: Tx| {
             book(batch.events().map(|event| event.order_id).collect(), tx)
@@ -214,10 +231,24 @@ async fn let_go(database: &TestDatabase, batch_size: Option<usize>, begins_first
 }
 
 async fn a_call_that_was_let_go_commits_to_its_deliveries(database: &TestDatabase) {
-    assert_eq!([let_go(database, None, false).await, let_go(database, Some(2), false).await], [3, 3]);
+    for batch_size in [None, Some(2)] {
+        assert_eq!(let_go(database, batch_size, Waits::BeforeItsTransaction).await, 3);
+    }
+}
+
+async fn a_call_whose_row_goes_during_a_deferred_check_commits(database: &TestDatabase) {
+    let check = "CREATE TABLE booked (number INT, token INT);
+        CREATE FUNCTION wait_for_marks() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+            WHILE EXISTS (SELECT FROM outbox WHERE status = 'claimed') LOOP PERFORM pg_sleep(0.02); END LOOP;
+            RETURN NULL; END $$;
+        CREATE CONSTRAINT TRIGGER wait AFTER INSERT ON booked INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION wait_for_marks()";
+    database.db.execute_unprepared(check).await.unwrap();
+    for batch_size in [None, Some(2)] {
+        assert_eq!(let_go(database, batch_size, Waits::AfterItsEnd).await, 3);
+    }
 }
 
 /// On SQLite, the transaction would keep the mark from being written.
 async fn a_transaction_that_began_before_its_row_went_commits(database: &TestDatabase) {
-    assert_eq!(let_go(database, Some(2), true).await, 3);
+    assert_eq!(let_go(database, Some(2), Waits::InItsTransaction).await, 3);
 }
