@@ -8,7 +8,6 @@ use crate::{
         cause::{self, Cause},
     },
     row::{ClaimedRow, LeaseToken},
-    tuning::COMMIT_MARGIN,
 };
 use chrono::{DateTime, Utc};
 use std::{
@@ -60,12 +59,9 @@ pub(crate) struct ActiveLease {
 }
 
 impl ActiveLease {
-    /// Whether the row of a direct call is about to stop waiting for it, or has stopped.
-    pub(super) fn goes_soon(&self) -> bool {
-        self.goes_at
-            .as_ref()
-            .and_then(|at| at.get())
-            .is_some_and(|at| crate::clock::now() + COMMIT_MARGIN >= *at)
+    /// Whether the row of a direct call has waited for it as long as it may.
+    pub(super) fn is_late(&self) -> bool {
+        self.goes_at.as_ref().and_then(|at| at.get()).is_some_and(|at| *at <= crate::clock::now())
     }
 }
 

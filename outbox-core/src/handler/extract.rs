@@ -86,9 +86,13 @@ impl Call {
         let row = self.context.row().id;
         let token = self.context.lease().token;
         let others = self.messages()[1..].iter().map(|message| message.row().id).collect();
-        let goes_soon = self.messages().iter().any(|message| message.lease().goes_soon());
-        let dispatch =
-            self.dispatch.clone().filter(|_| !goes_soon).inspect(|dispatch| dispatch.set_committing(true));
+        // The relay reads the clock before this flag. So if no row is late after it was set, the rows wait for the commit.
+        let mut dispatch = self.dispatch.clone().inspect(|dispatch| dispatch.set_committing(true));
+        if let Some(late) =
+            dispatch.take_if(|_| self.messages().iter().any(|message| message.lease().is_late()))
+        {
+            late.set_committing(false);
+        }
         let may_move = self.context.lease().goes_at.is_some() && dispatch.is_none();
         let moved = self.messages().iter().filter(|_| may_move).map(MessageContext::message_id).collect();
         HandledRow { row, others, token, handler: self.handler.clone(), dispatch, moved }

@@ -9,7 +9,7 @@ use crate::{
         handler::{BEFORE_END_CALL, CREATE_GUARD, END_CALL, RELEASE_GUARD},
         has_no_savepoint,
         lists::one_of,
-        template::{Param, Params, statement},
+        template::{Params, statement},
     },
     store::{convert::progress, finishing::mark::DISPATCHED},
 };
