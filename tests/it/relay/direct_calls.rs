@@ -307,3 +307,34 @@ async fn a_call_that_was_let_go_stops_the_direct_calls_of_other_keys() {
     relay.stop().await;
     assert_eq!((deliveries.load(SeqCst), mails.calls()), (2, vec![(0, 1), (1, 1)]));
 }
+
+/// Two hundred calls are running at any time, which is more than a batch.
+#[outbox_tests::test(start_paused = true)]
+async fn calls_without_slots_delay_no_claim_for_the_other_handlers() {
+    let (memory, log, mails) = (MemoryStore::default(), Log::default(), Mails::default());
+    let (store, deliveries) = counting(&memory);
+    let router = mails.add_to(log.router(&[INDEX]), async |_, _| {
+        sleep(Duration::from_millis(500)).await;
+        Ok(())
+    });
+    let relay = run(&store, "shop", router.without_slot(MAIL)).await;
+    for first in (0..400).step_by(10) {
+        append(&memory, first..first + 10, 400);
+        sleep(Duration::from_millis(25)).await;
+        assert_eq!(log.count(INDEX), first as usize + 10);
+    }
+    until_finished(&memory).await;
+    relay.stop().await;
+    assert_eq!((mails.calls().len(), deliveries.load(SeqCst)), (400, 0));
+}
+
+#[outbox_tests::test(start_paused = true)]
+async fn a_relay_makes_a_limited_number_of_calls_without_slots() {
+    let (store, log, mails) = (MemoryStore::default(), Log::default(), Mails::default());
+    append(&store, 0..400, 400);
+    let router = mails.add_to(log.router(&[INDEX]), async |_, _| std::future::pending().await);
+    let config = RelayConfig { batch_size: 10, ..RelayConfig::default() };
+    let _relay = Running::start(relay(&store, "shop", router.without_slot(MAIL)).with_config(config));
+    sleep(Duration::from_millis(700)).await;
+    assert_eq!(mails.calls().len(), 110);
+}

@@ -215,6 +215,16 @@ impl DirectCalls {
         }
     }
 
+    /// Returns the last row of a run if it *lingers*: it waits only for calls that need no slot, such as publishes.
+    pub(super) fn lingering_row(&self, run: u64) -> Option<&Row> {
+        let HeldRow { ended, calls, .. } = self.runs.get(&run)?.rows.back()?;
+        let needs_nothing = |call: &Arc<Row>| {
+            let entry = self.shared.router.entry(call.task.handlers[0]);
+            (!entry.takes_slot && entry.running.is_none()) || call.results().has_ended
+        };
+        ended.as_ref().map(|ended| &*ended.row).filter(|_| calls.iter().all(needs_nothing))
+    }
+
     /// Continues after the mark of a row with leased deliveries was written or given up.
     pub(super) fn end_mark(&mut self, number: u64) {
         self.leased.look_up(number);

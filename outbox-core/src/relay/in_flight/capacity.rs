@@ -46,6 +46,8 @@ struct Group {
     runs: usize,
     /// The number of runs that were in a slow call without a slot at the last recount. They use no capacity.
     slow_runs: usize,
+    /// The number of runs that only wait for direct calls without slots.
+    lingering: usize,
     /// The number of rows in flight, except those that had been held for a second or more at the last recount.
     new_rows: usize,
     /// Whether the group has been saturated, and so skipped by claims, since it last had no rows in flight.
@@ -80,12 +82,17 @@ impl GroupThroughput {
 }
 
 impl Group {
+    /// The lingering runs that use no capacity. A group with `parallel_rows` has room for them already.
+    fn exempt_runs(&self) -> usize {
+        if self.limits.parallel_rows == 0 { self.lingering } else { 0 }
+    }
+
     fn counted_runs(&self) -> usize {
-        self.runs.saturating_sub(self.slow_runs)
+        self.runs.saturating_sub(self.slow_runs + self.exempt_runs())
     }
 
     fn counted_rows(&self) -> usize {
-        self.new_rows.max(self.counted_runs())
+        self.new_rows.saturating_sub(self.exempt_runs()).max(self.counted_runs())
     }
 }
 
@@ -105,6 +112,7 @@ impl Groups {
             limits,
             runs: 0,
             slow_runs: 0,
+            lingering: 0,
             new_rows: 0,
             was_saturated: false,
             is_probed: false,
@@ -134,9 +142,14 @@ impl Groups {
         self.all[group].was_saturated |= self.is_saturated(group);
     }
 
+    pub(super) fn add_lingering(&mut self, group: usize) {
+        self.all[group].lingering += 1;
+    }
+
     pub(super) fn end_row(&mut self, group: usize, end: RowEnd, now: Instant) {
         let group = &mut self.all[group];
         group.runs -= usize::from(end.ends_run);
+        group.lingering -= usize::from(end.has_lingered);
         group.new_rows -= usize::from(end.is_new);
         group.throughput.ended += usize::from(end.has_result);
         group.throughput.update(now, group.limits.parallel_rows);
@@ -218,6 +231,7 @@ impl Groups {
 
 /// The facts about a finished row that update the load of its group.
 #[derive(Clone, Copy)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a fact about the row")]
 pub(super) struct RowEnd {
     pub(super) ends_run: bool,
     /// Whether the row was still counted in its group's `new_rows`.
@@ -225,6 +239,7 @@ pub(super) struct RowEnd {
     /// Whether handlers may have been called for the row. A row that was only released doesn't count towards the
     /// throughput.
     pub(super) has_result: bool,
+    pub(super) has_lingered: bool,
 }
 
 #[cfg(test)]
@@ -234,7 +249,7 @@ mod tests {
     use std::iter::empty;
 
     const SINGLE: GroupLimits = GroupLimits { max_running: usize::MAX, parallel_rows: 0 };
-    const END: RowEnd = RowEnd { ends_run: true, is_new: true, has_result: true };
+    const END: RowEnd = RowEnd { ends_run: true, is_new: true, has_result: true, has_lingered: false };
 
     fn growing(limits: &[GroupLimits]) -> Groups {
         Groups { max_batches: MAX_HELD_BATCHES, ..Groups::new(limits.iter().copied(), 100) }
@@ -260,7 +275,7 @@ mod tests {
 
     #[test]
     fn claims_grow_to_what_the_handlers_finish_in_a_moment() {
-        assert_eq!(sizes(&mut growing(&[SINGLE]), 1), [100, 500, 2_000, 2_000]);
+        assert_eq!(sizes(&mut growing(&[SINGLE]), 1), [100, 1_000, 2_000, 2_000]);
         assert_eq!(sizes(&mut growing(&[SINGLE]), 50)[1], 200);
         assert_eq!(sizes(&mut growing(&[SINGLE]), 200), [100; 4]);
         assert_eq!(sizes(&mut Groups::new([SINGLE].into_iter(), 100), 1), [100; 4], "it may not grow");
@@ -269,7 +284,7 @@ mod tests {
     #[test]
     fn slow_handlers_hold_what_they_can_work_on_at_once() {
         let batches = GroupLimits { parallel_rows: 800, ..SINGLE };
-        assert_eq!(sizes(&mut growing(&[batches]), 5_000), [100, 500, 800, 800]);
+        assert_eq!(sizes(&mut growing(&[batches]), 5_000), [100, 800, 800, 800]);
     }
 
     #[test]

@@ -87,6 +87,7 @@ impl InFlight {
                 ends_run: !has_more,
                 is_new: row.number >= self.first_new,
                 has_result: transition.has_result(),
+                has_lingered: self.lingering.remove(&row.number),
             };
             self.groups.end_row(group, end, crate::clock::now());
         }

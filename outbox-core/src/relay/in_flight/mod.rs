@@ -28,7 +28,7 @@ use crate::{
 use capacity::{GroupLimits, Groups};
 use parking_lot::Mutex;
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
     time::Instant,
 };
@@ -73,6 +73,8 @@ pub(super) struct InFlight {
     marks: VecDeque<PendingMark>,
     /// Set for the outbox of a running relay that has independent handlers.
     direct: Option<DirectCalls>,
+    /// The rows that use no capacity, because they only wait for direct calls without slots.
+    lingering: BTreeSet<u64>,
     pub(super) report: PassReport,
 }
 
@@ -97,6 +99,7 @@ impl InFlight {
             messages,
             marks: VecDeque::new(),
             direct: None,
+            lingering: BTreeSet::new(),
             report: PassReport::default(),
         }
     }
@@ -220,16 +223,17 @@ impl InFlight {
     }
 
     /// Waits until a claimed row is finished, and returns its mark. Returns `None` if the last direct call that has let its row go
-    /// has no delivery. Cancel safe.
+    /// has no delivery, or if lingering rows have freed capacity. Cancel safe.
     pub(super) async fn next(&mut self) -> Option<PendingMark> {
+        let lingering = self.lingering.len();
         loop {
             if let Some(mark) = self.marks.pop_front() {
                 return Some(mark);
             }
             self.receive_all();
             self.start_direct_calls();
-            if !self.marks.is_empty() {
-                continue;
+            if !self.marks.is_empty() || self.lingering.len() > lingering {
+                return self.marks.pop_front();
             }
             while self.tasks.try_join_next().is_some() {}
 
@@ -276,15 +280,31 @@ impl InFlight {
                 };
                 let transition = transition.unwrap_or_else(|| row.decide_for_task(&self.shared));
                 let lease = lease.or_else(|| Some(row.hold_lease(&self.shared)));
+                let run = row.run;
                 let row = EndedRow { row, transition, lease, direct: DirectResults::default() };
                 match direct {
                     Some(direct) if direct.holds(&row.row) => direct.end_ordinary(row, ended),
                     _ => ended.push(row),
                 }
+                self.count_if_lingering(run);
             }
-            (TaskMessage::CallEnded(call), Some(direct)) => direct.end_call(&call, ended),
+            (TaskMessage::CallEnded(call), Some(direct)) => {
+                direct.end_call(&call, ended);
+                self.count_if_lingering(call.run);
+            }
             (TaskMessage::Marked(number), Some(direct)) => direct.end_mark(number),
             (TaskMessage::CallEnded(_) | TaskMessage::Marked(_), None) => {}
+        }
+    }
+
+    /// Frees the capacity of a run that only waits for a destination, so that its latency delays no claim for the other handlers.
+    fn count_if_lingering(&mut self, run: u64) {
+        let row = self.direct.as_ref().and_then(|direct| direct.lingering_row(run));
+        if let Some(&Row { number, group_of_run: Some(group), .. }) = row
+            && self.lingering.len() < MAX_SLOTLESS_BATCHES * self.shared.config.batch_size as usize
+            && self.lingering.insert(number)
+        {
+            self.groups.add_lingering(group);
         }
     }
 
