@@ -9,10 +9,14 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 usage='usage: benches/release.sh COMMIT URL [ROUNDS] [WORK:EVENTS…]'
 release=${1:?$usage} url=${2:?$usage} rounds=${3:-9} works=("${@:4}")
-[ ${#works[@]} != 0 ] || works=(
-  save:4000 append:4000 unordered:40000 ordered:40000 few-keys:24000 two-relays:24000 tx:3000 latency:200
-  usual-empty:24000 usual-tx:3000 usual-batch:12000 beside-slow:12000
-)
+if [ ${#works[@]} = 0 ]; then
+  works=(
+    save:4000 append:4000 unordered:40000 ordered:40000 few-keys:24000 tx:3000 batch:24000 independent:24000 latency:200
+    beside-slow:24000
+  )
+  # SQLite has one relay, and no server whose requests could be delayed.
+  [[ $url == sqlite:* ]] || works+=(two-relays:24000 usual-empty:24000 usual-tx:3000 usual-batch:12000 usual-loop:6000)
+fi
 
 old_program=$(benches/build.sh "$release" rates benches/src/bin/rates.rs)
 new_program=$(benches/build.sh current rates benches/src/bin/rates.rs)

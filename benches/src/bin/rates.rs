@@ -8,10 +8,12 @@
 //! | `append` | the same for a row and an ordered event in a plain transaction |
 //! | `unordered`, `ordered` | events a second that a relay with an empty handler drains |
 //! | `tx` | the same for ordered events and a handler that inserts a row with `Tx` |
+//! | `batch` | the same for batches of 100, each with one INSERT |
+//! | `independent` | `ordered` with an independent handler |
 //! | `few-keys`, `two-relays` | `ordered` with 100 keys instead of 1,000, and one or two relays |
-//! | `usual-empty`, `usual-tx` | `ordered` and `tx` with payloads of 1 kB, and 1 ms more for each request to a server |
-//! | `usual-batch` | the same for batches of 100, each with one INSERT |
-//! | `one-key-empty`, `one-key-tx`, `one-key-batch` | those three with one key instead of 1,000 |
+//! | `usual-empty`, `usual-tx`, `usual-batch` | `ordered`, `tx` and `batch` with payloads of 1 kB, and 1 ms more for each request |
+//! | `usual-loop` | the same for batches with an INSERT for each event |
+//! | `one-key-empty`, `one-key-tx`, `one-key-batch` | the first three with one key instead of 1,000 |
 //! | `latency` | median microseconds from a commit to the handler of its unordered event |
 //! | `beside` | as `ordered`, while a million deliveries of other events wait for an independent handler that is down |
 //! | `handing` | the same, and that handler is also owed each of the drained events |
@@ -106,8 +108,8 @@ async fn main() {
         match &**work {
             "save" | "append" => produce(&db, events, work == "append").await,
             "unordered" | "ordered" | "few-keys" | "two-relays" | "tx" | "beside" | "handing"
-            | "beside-slow" => drain(&db, events, work).await,
-            "usual-empty" | "usual-tx" | "usual-batch" =>
+            | "beside-slow" | "batch" | "independent" => drain(&db, events, work).await,
+            "usual-empty" | "usual-tx" | "usual-batch" | "usual-loop" =>
                 usual(&db, url, events, KEYS, &work["usual-".len()..]).await,
             "one-key-empty" | "one-key-tx" | "one-key-batch" =>
                 usual(&db, url, events, 1, &work["one-key-".len()..]).await,
@@ -176,7 +178,7 @@ fn start_relay(db: &DatabaseConnection, router: RouterBuilder) {
 fn report_calls(db: &DatabaseConnection, work: &str) -> mpsc::UnboundedReceiver<Instant> {
     let (calls, called) = mpsc::unbounded_channel();
     for _ in 0..if work == "two-relays" { 2 } else { 1 } {
-        start_relay(db, with_troubled_handler(reporting_router(work, calls.clone()), work));
+        start_relay(db, adapt_to_work(reporting_router(work, calls.clone()), work));
     }
     called
 }
@@ -191,7 +193,9 @@ fn reporting_router(work: &str, calls: mpsc::UnboundedSender<Instant>) -> Router
             }
         })
     } else if work == "batch" {
-        batches(calls)
+        batches(calls, 100)
+    } else if work == "loop" {
+        batches(calls, 1)
     } else {
         Router::builder().on("bench.nothing", move |_: Placed| {
             std::future::ready(calls.send(Instant::now()).map_err(HandlerError::transient))
@@ -199,29 +203,32 @@ fn reporting_router(work: &str, calls: mpsc::UnboundedSender<Instant>) -> Router
     }
 }
 
-fn batches(calls: mpsc::UnboundedSender<Instant>) -> RouterBuilder {
+fn batches(calls: mpsc::UnboundedSender<Instant>, rows_per_insert: usize) -> RouterBuilder {
     Router::builder().on_batch(
         "bench.insert-many",
         100,
         move |batch: outbox_seaorm::Batch<Placed>, tx: Tx| {
             let calls = calls.clone();
             async move {
-                let insert =
-                    <orders::Entity as sea_orm::EntityTrait>::insert_many(batch.events().map(|_| row()));
-                insert.exec_without_returning(tx.begin().await?).await?;
+                for part in batch.chunks(rows_per_insert) {
+                    let insert =
+                        <orders::Entity as sea_orm::EntityTrait>::insert_many(part.iter().map(|_| row()));
+                    insert.exec_without_returning(tx.begin().await?).await?;
+                }
                 batch.events().try_for_each(|_| calls.send(Instant::now())).map_err(HandlerError::transient)
             }
         },
     )
 }
 
-fn with_troubled_handler(router: RouterBuilder, work: &str) -> RouterBuilder {
+fn adapt_to_work(router: RouterBuilder, work: &str) -> RouterBuilder {
     let down = async |_| Err::<(), _>(HandlerError::unavailable("it is down"));
     let slow = async |_: Placed| {
         tokio::time::sleep(Duration::from_millis(30)).await;
         Ok::<_, HandlerError>(())
     };
     match work {
+        "independent" => router.independent("*"),
         "beside" => router.on_any("bench.down", "bench.waiting", down).independent("bench.down"),
         "handing" => router.on_any("bench.down", "bench.*", down).independent("bench.down"),
         "beside-slow" => router.on("slow.call", slow).independent("slow.call"),
