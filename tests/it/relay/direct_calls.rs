@@ -308,6 +308,19 @@ async fn a_call_that_was_let_go_stops_the_direct_calls_of_other_keys() {
     assert_eq!((deliveries.load(SeqCst), mails.calls()), (2, vec![(0, 1), (1, 1)]));
 }
 
+/// The claim of unordered rows follows the claim that has found these rows.
+#[outbox_tests::test(start_paused = true)]
+async fn calls_continue_during_a_slow_claim() {
+    let (memory, log, mails) = (MemoryStore::default(), Log::default(), Mails::default());
+    let store = Interposed::with_slow_claims(memory.clone(), Duration::from_secs(2));
+    append(&memory, 0..3, 1);
+    let relay = run(&store, "shop", mails.slow_once(log.router(&[INDEX]), Duration::from_millis(100))).await;
+    until("the other handler has all events", async || log.count(INDEX) == 3).await;
+    sleep(Duration::from_millis(500)).await;
+    assert_eq!(mails.calls(), [(0, 1), (1, 1), (2, 1)]);
+    relay.stop().await;
+}
+
 /// Two hundred calls are running at any time, which is more than a batch.
 #[outbox_tests::test(start_paused = true)]
 async fn calls_without_slots_delay_no_claim_for_the_other_handlers() {

@@ -337,10 +337,10 @@ impl HeldRow {
     }
 
     fn may_go(&self) -> bool {
-        let is_late = self.is_late();
         let lets_go = |call: &Arc<Row>| {
             let results = call.results();
-            results.has_ended || (is_late && !results.dispatch.as_ref().is_some_and(Dispatch::is_committing))
+            results.has_ended
+                || (self.is_late() && !results.dispatch.as_ref().is_some_and(Dispatch::is_committing))
         };
         self.ended.is_some() && self.calls.iter().all(lets_go)
     }

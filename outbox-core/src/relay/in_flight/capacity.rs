@@ -34,6 +34,8 @@ pub(super) struct GroupLimits {
     /// How many rows the group's handlers can work on concurrently, in batches or without slots. It is 0 if each row
     /// needs a slot.
     pub(super) parallel_rows: usize,
+    /// Whether these rows are in direct calls of a batch handler.
+    pub(super) has_direct_batches: bool,
 }
 
 /// The load of one group, the unit that gets a share of the relay's slots and claims. A group is an event type of the
@@ -82,6 +84,13 @@ impl GroupThroughput {
 }
 
 impl Group {
+    /// The number of rows that the group should hold. The first claim of a backlog fills only one batch, so further claims follow
+    /// without waiting for that call.
+    fn wanted_rows(&self) -> usize {
+        let claimed = if self.limits.has_direct_batches { self.new_rows } else { 0 };
+        self.throughput.rows.max(self.limits.parallel_rows.min(claimed * MAX_CLAIM_GROWTH))
+    }
+
     /// The lingering runs that use no capacity. A group with `parallel_rows` has room for them already.
     fn exempt_runs(&self) -> usize {
         if self.limits.parallel_rows == 0 { self.lingering } else { 0 }
@@ -178,7 +187,7 @@ impl Groups {
 
     /// The most rows that these groups may hold together.
     fn max_rows<'a>(&self, groups: impl Iterator<Item = &'a Group>) -> usize {
-        let wanted: usize = groups.filter(|group| !group.is_probed).map(|group| group.throughput.rows).sum();
+        let wanted: usize = groups.filter(|group| !group.is_probed).map(Group::wanted_rows).sum();
         wanted.clamp(self.batch, self.batch * self.max_batches)
     }
 
@@ -248,7 +257,8 @@ mod tests {
     use crate::tuning::MAX_HELD_BATCHES;
     use std::iter::empty;
 
-    const SINGLE: GroupLimits = GroupLimits { max_running: usize::MAX, parallel_rows: 0 };
+    const SINGLE: GroupLimits =
+        GroupLimits { max_running: usize::MAX, parallel_rows: 0, has_direct_batches: false };
     const END: RowEnd = RowEnd { ends_run: true, is_new: true, has_result: true, has_lingered: false };
 
     fn growing(limits: &[GroupLimits]) -> Groups {
@@ -285,6 +295,15 @@ mod tests {
     fn slow_handlers_hold_what_they_can_work_on_at_once() {
         let batches = GroupLimits { parallel_rows: 800, ..SINGLE };
         assert_eq!(sizes(&mut growing(&[batches]), 5_000), [100, 800, 800, 800]);
+    }
+
+    #[test]
+    fn direct_batches_need_no_result_before_the_next_claim() {
+        for (has_direct_batches, rows) in [(true, 700), (false, 0)] {
+            let mut groups = growing(&[GroupLimits { parallel_rows: 800, has_direct_batches, ..SINGLE }]);
+            start(&mut groups, 0, 100, Instant::now());
+            assert_eq!(groups.free_capacity(Unmarked::default()).rows, rows);
+        }
     }
 
     #[test]

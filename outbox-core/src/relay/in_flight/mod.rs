@@ -29,6 +29,7 @@ use capacity::{GroupLimits, Groups};
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
+    pin::pin,
     sync::Arc,
     time::Instant,
 };
@@ -126,7 +127,7 @@ impl InFlight {
         self.direct.as_ref().is_some_and(DirectCalls::has_unmarked)
     }
 
-    /// Starts the runs of a claim, and their direct calls.
+    /// Starts the runs of a claim. Their direct calls start in [`advance`](Self::advance).
     pub(super) fn start(&mut self, runs: Vec<Vec<NewRow>>, lease_ends: Instant) {
         if !runs.is_empty() {
             self.groups.decay_throughput();
@@ -147,17 +148,7 @@ impl InFlight {
             }
             started.extend((!run.is_empty()).then_some(run));
         }
-        if self.direct.is_some() {
-            self.receive_all();
-        }
         self.spawn(started);
-        self.start_direct_calls();
-    }
-
-    fn start_direct_calls(&mut self) {
-        if let Some(calls) = self.direct.as_mut().map(DirectCalls::take_calls) {
-            self.spawn(calls);
-        }
     }
 
     /// Spawns a task for each run. Small runs of a batch handler share a task and a single call, so no batch waits for
@@ -230,39 +221,62 @@ impl InFlight {
             if let Some(mark) = self.marks.pop_front() {
                 return Some(mark);
             }
-            self.receive_all();
-            self.start_direct_calls();
+            self.advance();
             if !self.marks.is_empty() || self.lingering.len() > lingering {
                 return self.marks.pop_front();
             }
             while self.tasks.try_join_next().is_some() {}
 
-            let (had_calls, mut ended) = (self.has_unmarked_calls(), Vec::new());
-            let message = match &mut self.direct {
-                None => self.messages.recv().await,
-                Some(direct) => tokio::select! {
-                    biased;
-                    message = self.messages.recv() => message,
-                    () = direct.wait(&mut ended) => None,
-                },
-            };
-            if let Some(message) = message {
-                self.receive(message, &mut ended);
-            }
-            self.end_all(ended);
+            let had_calls = self.has_unmarked_calls();
+            self.wait().await;
             if had_calls && !self.has_unmarked_calls() {
                 return self.marks.pop_front();
             }
         }
     }
 
-    /// Processes the messages that have arrived.
-    fn receive_all(&mut self) {
+    /// Awaits a claim, and meanwhile starts and ends direct calls. Otherwise these calls would wait for the claim, and the next claim
+    /// for the processing of their results.
+    pub(super) async fn during<T>(&mut self, claim: impl Future<Output = T>) -> T {
+        let mut claim = pin!(claim);
+        while self.direct.is_some() {
+            self.advance();
+            tokio::select! {
+                biased;
+                output = &mut claim => return output,
+                () = self.wait() => {}
+            }
+        }
+        claim.await
+    }
+
+    /// Waits for a message, or for a deadline of the direct calls, and processes it. Cancel safe.
+    async fn wait(&mut self) {
+        let mut ended = Vec::new();
+        let message = match &mut self.direct {
+            None => self.messages.recv().await,
+            Some(direct) => tokio::select! {
+                biased;
+                message = self.messages.recv() => message,
+                () = direct.wait(&mut ended) => None,
+            },
+        };
+        if let Some(message) = message {
+            self.receive(message, &mut ended);
+        }
+        self.end_all(ended);
+    }
+
+    /// Processes the messages that have arrived, and starts the direct calls that can start now.
+    fn advance(&mut self) {
         let mut ended = Vec::new();
         while let Ok(message) = self.messages.try_recv() {
             self.receive(message, &mut ended);
         }
         self.end_all(ended);
+        if let Some(calls) = self.direct.as_mut().map(DirectCalls::take_calls) {
+            self.spawn(calls);
+        }
     }
 
     /// Processes a message of a task, and adds the rows that can be marked now to `ended`.
@@ -398,6 +412,7 @@ fn limits(handlers: &[&Entry], table: Table, shared: &RelayShared) -> GroupLimit
     };
     GroupLimits {
         max_running: max_running(&called),
+        has_direct_batches: called.is_empty() && direct.iter().all(|entry| entry.batch_size.is_some()),
         parallel_rows: pacing.iter().map(parallel_rows).min().unwrap_or(0),
     }
 }
