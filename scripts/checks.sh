@@ -3,7 +3,7 @@
 #
 #   scripts/checks.sh full [CHECK…]           all of these, or the named ones, with a table of their times and results
 #   scripts/checks.sh readme                  the README's two commands, without the features that `.ci/run` adds to dependencies
-#   scripts/checks.sh repeats                 the tests that `.ci/run` runs on fewer databases, on the others
+#   scripts/checks.sh repeats                 the tests that `.ci/run` runs on one database, on the others; and further runs of the conformance suite
 #   scripts/checks.sh seeds                   further seeds of the simulation, in memory and on each database, and of backfills
 #   scripts/checks.sh handlers                2,000 random handlers with `Tx` on each database
 #   scripts/checks.sh saves                   2,000 random programs of saves and 1,000 random tables for bulk writes on each database, and each form of save cancelled at each wait

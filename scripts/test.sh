@@ -3,8 +3,8 @@
 # `cargo test` runs the main tests that need none.
 #
 #   scripts/test.sh             all tests
-#   scripts/test.sh rest        for CI: all tests that `cargo test` doesn't run, except the repeats, Debezium and two sweeps
-#   scripts/test.sh repeats     tests that don't depend on a dialect, on the servers on which `rest` doesn't run them
+#   scripts/test.sh rest        for CI: all tests that `cargo test` doesn't run, except the repeats, MySQL 8.4, Debezium and two sweeps
+#   scripts/test.sh repeats     tests that `rest` runs on one database, on the others; and further runs of the conformance suite
 #   scripts/test.sh quick       for daily work: unit tests, 100 seeds, and the fast tests on SQLite and PostgreSQL
 #   scripts/test.sh databases   saves, relays, stores and commands on all databases, with kills and failovers
 #   scripts/test.sh mysql       saves, backfills, costs, connection limits and the conformance suite on MySQL 8.4; other areas use MariaDB
@@ -41,9 +41,11 @@ on_sqlite='consume::(consumer|local|shared_tables)|event|handler::(steps::withou
 on_sqlite+='|operate::(archive|observe|one_customer|repairs|doctor::(delivery|handlers))'
 on_sqlite+='|operate::cli::(actions|catch_up_repeats|deliveries|handlers|history|inspect|replay|skip_hints|uncertain)'
 on_sqlite+='|relay::(deploy|idle|independent|rates|tenants)'
-# These also have tests of concurrent writers or of wake-ups, so they keep one server.
-on_postgres='handler::tower|relay::(crash|leases|processes|recurring|run|side_by_side|wakeups)'
-repeats="test(/^($on_sqlite)::.*::(postgres|mysql)\$/) | test(/^($on_postgres)::.*::mysql\$/)"
+# `rest` runs these modules on each database. In the other modules, a test that can run on PostgreSQL runs only there.
+on_each='costs|save|simulation|store'
+# Each runs the whole conformance suite once more.
+suite_again='each_role_may_do_its_work::mysql|no_statement_scans_a_table_with_outdated_statistics::mysql'
+suite_again+='|no_executed_plan_scans_a_table_with_other_statistics|the_conformance_suite_and_the_saves_pass_through_two_routers'
 
 # `rest` also leaves these to `scripts/checks.sh debezium` and `interruptions`. The conversion is still interrupted on SQLite.
 long='test(/^debezium::/) | binary(upgrade) & test(/^interrupted::(mysql_continues|a_conversion_.*::(postgres|mysql)$)/)'
@@ -58,7 +60,7 @@ case $area in
     packages=(--package=outbox-{seaorm-core,seaorm,derive,contracts,web,cli,simulation,tests,system-tests,broker-tests,mongodb-tests})
     ;;
   databases) servers='postgres pgbouncer mysql' targets=(--test it --test system --test log) ;;
-  repeats) servers='postgres mysql' targets=(--test it --test system) only=(-E "$repeats") ;;
+  repeats) servers='postgres pgbouncer mysql mongodb' targets=(--test it --test system --test catalogue --test mongodb) ;;
   mysql)
     servers=mysql profile=mysql targets=(--test it --test system) with=(scripts/servers/with.sh mysql 8.4)
     ;;
@@ -139,9 +141,27 @@ test_docs() {
   cargo test --doc --no-fail-fast --quiet --locked "${packages[@]}" ${tested[@]+"${tested[@]}"}
 }
 
+# Prints the names of the tests for SQLite or MySQL that have no variant for PostgreSQL, as a regular expression.
+without_postgres() {
+  cargo nextest list --run-ignored all --color never "${selection[@]}" |
+    awk '{ name = $NF } sub(/::postgres$/, "", name) { on_postgres[name] } sub(/::(mysql|sqlite)$/, "", name) { elsewhere[name] }
+      END { for (name in elsewhere) if (!(name in on_postgres)) { printf "%s%s", separator, name; separator = "|" } }'
+}
+
+# Prints the filter of the tests that `rest` leaves to the area `repeats`.
+repeats() {
+  local kept others
+  kept=$(without_postgres) || return
+  # `cargo test` runs `it` on SQLite.
+  others='binary(/^(it|system|catalogue)$/) & test(/::mysql$/) | binary(/^(system|catalogue)$/) & test(/::sqlite$/)'
+  echo "test(/^($on_sqlite)::.*::(postgres|mysql)\$/) | test(/::($suite_again)/) | (($others) - test(/^($on_sqlite|$on_each|$kept)::/))"
+}
+
 # No filter of nextest selects ignored tests, so it takes two runs.
 run_rest() {
-  local code=0 default_members unwanted="$unwanted | $repeats | $long"
+  local code=0 default_members repeats
+  repeats=$(repeats) || return
+  local unwanted="$unwanted | $repeats | $long"
   default_members="$(cargo tree --locked --depth 0 --prefix none | awk 'NF { printf "package(=%s) | ", $1 }')none()"
   if [ "$ignored" = all ]; then
     timed 'Ignored by cargo test' nextest ignored only -E "($default_members) - ($unwanted)" || code=$?
@@ -172,11 +192,14 @@ run() {
   if $follows_cargo_test; then
     run_rest || code=$?
   else
+    if [ "$area" = repeats ]; then only=(-E "$(repeats)"); fi
     if [ ${#left_out[@]} != 0 ] && ! has_filter "$@"; then only+=(-E "not ($unwanted)"); fi
     timed 'Test run' nextest "$profile" "$ignored" ${only[@]+"${only[@]}"} "$@" || code=$?
   fi
   join_beside || code=$?
-  if [ "$area/$#/$ignored" = all/0/all ]; then timed 'Tests on MySQL' env -u OUTBOX_TIMES scripts/test.sh mysql || code=$?; fi
+  if [ "$area/$#/$ignored/$follows_cargo_test" = all/0/all/false ]; then
+    timed 'Tests on MySQL' env -u OUTBOX_TIMES scripts/test.sh mysql || code=$?
+  fi
   if [ "$area/$#" = all/0 ]; then print_module_times "$started" || code=$?; fi
   rm "$started"
   if [ ${#left_out[@]} != 0 ]; then

@@ -32,6 +32,7 @@ use std::collections::BTreeSet;
 for_each_database! {
     no_statement_scans_a_table_with_outdated_statistics on [sqlite, mysql],
     no_executed_plan_scans_a_table_with_outdated_statistics on [postgres],
+    no_executed_plan_scans_a_table_with_other_statistics on [postgres],
     a_backlog_costs_the_same_with_any_statistics on [postgres, mysql], // SQLite doesn't count the rows that it reads.
     a_backlog_is_not_scanned_with_plans_for_an_empty_table on [postgres], // The others plan each statement again.
     deleted_deliveries_are_not_scanned_with_plans_for_an_empty_table on [postgres], // The others plan each statement again.
@@ -89,16 +90,26 @@ async fn no_statement_scans_a_table_with_outdated_statistics(database: &TestData
     scans.assert_none();
 }
 
+/// The normal state of a healthy outbox, with the plans of a relay that has run for a while.
 async fn no_executed_plan_scans_a_table_with_outdated_statistics(database: &TestDatabase) {
-    let mut scans = Scans::default();
-    for (analysed, mode) in [
+    assert_no_executed_scans(database, &[(Analysed::Aged, "force_generic_plan")]).await;
+}
+
+/// A test of its own, because each case runs the conformance suite, and `.ci/run` has no time for that.
+async fn no_executed_plan_scans_a_table_with_other_statistics(database: &TestDatabase) {
+    let cases = [
         (Analysed::Empty, "force_custom_plan"),
         (Analysed::Aged, "force_custom_plan"),
-        (Analysed::Aged, "force_generic_plan"),
         (Analysed::Backlog, "force_generic_plan"),
         (Analysed::Drained, "force_custom_plan"),
         (Analysed::Drained, "force_generic_plan"),
-    ] {
+    ];
+    assert_no_executed_scans(database, &cases).await;
+}
+
+async fn assert_no_executed_scans(database: &TestDatabase, cases: &[(Analysed, &'static str)]) {
+    let mut scans = Scans::default();
+    for &(analysed, mode) in cases {
         analysed.prepare(database).await;
         let pool = postgres::connect(&database.url, mode).await;
         let (log, _guard) = Log::start(tracing::Level::INFO);
